@@ -11,7 +11,7 @@ use crate::admin::{Access, Admin, Alerts, Announcer, Domains};
 use crate::api::auth::{AuthConfig, PublicUrl};
 use crate::api::k2v::K2vApi;
 use crate::api::offline::Offline;
-use crate::api::s3::unknown::Unknown;
+use crate::api::s3::unknown::UnknownNameHandler;
 use crate::api::s3::{Polls, S3Api, S3Config};
 use crate::api::sts::WithSts;
 use crate::api::web::Web;
@@ -497,7 +497,7 @@ fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics, polls: Arc<Polls>)
     S3Config {
         auth,
         root_domain: s3.root_domain.clone(),
-        unknown: Unknown::new(s3.unknown, Some(ignored)),
+        unknown: UnknownNameHandler::new(s3.unknown, Some(ignored)),
         polls,
     }
 }

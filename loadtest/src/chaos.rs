@@ -8,7 +8,7 @@
 
 use crate::faults::{Preset, Schedule, verdict};
 use crate::testbed::{Load, Shape, Testbed, TestbedArgs, check_history, check_listing, read_keys, verify};
-use crate::workload::{Keys, Mix, Site};
+use crate::workload::{Keys, Mix, WorkloadContext};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -98,19 +98,19 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     };
     let TestbedArgs { programs, dir, .. } = &args.testbed;
     let mut bed = Testbed::start(env, programs, dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
-    let (mut site, prefix) = bed.site("chaos");
-    site.read_retries = 3;
+    let (mut ctx, prefix) = bed.workload_context("chaos");
+    ctx.read_retries = 3;
     let mut schedule = Schedule::new(&mut bed, preset, seed).await?;
     let mut tally = Tally::default();
-    let result = all_rounds(&mut schedule, args, &site, &prefix, seed, &mut tally).await;
-    report(&schedule, &site, &tally);
+    let result = all_rounds(&mut schedule, args, &ctx, &prefix, seed, &mut tally).await;
+    report(&schedule, &ctx, &tally);
     verdict::of_test("chaos", seed, bed.finish_with(result).await, "nothing lost, stale or wrong")
 }
 
 async fn all_rounds(
     schedule: &mut Schedule<'_>,
     args: &ChaosArgs,
-    site: &Site,
+    ctx: &WorkloadContext,
     prefix: &str,
     seed: u64,
     tally: &mut Tally,
@@ -132,46 +132,45 @@ async fn all_rounds(
             max_size: [64 << 10, 1 << 20, 3 << 20][random.random_range(0..3)],
             ..Mix::default()
         };
-        let load = Load::start(site, &keys, mix, args.clients, random.random());
+        let load = Load::start(ctx, &keys, mix, args.clients, random.random());
         let (earlier, end) = (schedule.injected.len(), env.now() + Duration::from_secs(args.round_seconds));
         let faults = schedule.run(|| env.now() >= end).await;
         load.stop().await?;
         faults.with_context(|| format!("round {round}"))?;
-        let checked = check_history(site, args.monotonic).with_context(|| format!("round {round}"))?;
+        let checked = check_history(ctx, args.monotonic).with_context(|| format!("round {round}"))?;
         tally.rounds += 1;
         tally.writes += checked.writes;
         tally.reads += checked.reads;
         println!(
             "round {round}: {} requests so far, {} reads verified; {}",
-            site.done.load(Ordering::Relaxed),
+            ctx.done.load(Ordering::Relaxed),
             checked.reads,
             schedule.injected[earlier..].join(" ")
         );
         if schedule.is_degraded || tally.rounds.is_multiple_of(RECOVER_EVERY) {
             schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
-            read_keys(site, &keys).await?;
-            check_history(site, args.monotonic)
-                .with_context(|| format!("after recovery in round {round}"))?;
+            read_keys(ctx, &keys).await?;
+            check_history(ctx, args.monotonic).with_context(|| format!("after recovery in round {round}"))?;
         }
     }
     println!("faults are over; waiting until the cluster has recovered");
     schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
     for keys in &tally.sets {
-        let verified = verify(schedule.bed, site, keys, args.monotonic).await.context("at the end")?;
+        let verified = verify(schedule.bed, ctx, keys, args.monotonic).await.context("at the end")?;
         tally.reads += verified.reads;
     }
-    let violations = check_listing(site, prefix).await?;
+    let violations = check_listing(ctx, prefix).await?;
     match violations.first() {
         None => Ok(()),
         Some(first) => bail!("the listing is wrong in {} places, the first: {first}", violations.len()),
     }
 }
 
-fn report(schedule: &Schedule<'_>, site: &Site, tally: &Tally) {
+fn report(schedule: &Schedule<'_>, ctx: &WorkloadContext, tally: &Tally) {
     println!(
         "{} rounds, {} requests served, {} writes and {} reads checked",
         tally.rounds,
-        site.done.load(Ordering::Relaxed),
+        ctx.done.load(Ordering::Relaxed),
         tally.writes,
         tally.reads
     );
@@ -180,7 +179,7 @@ fn report(schedule: &Schedule<'_>, site: &Site, tally: &Tally) {
         println!("  {name}: {count}");
     }
     println!("requests that failed:");
-    for (kind, failure) in site.failures.lock().iter() {
+    for (kind, failure) in ctx.failures.lock().iter() {
         println!("  {kind}: {failure:?}");
     }
 }

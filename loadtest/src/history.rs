@@ -145,7 +145,7 @@ impl History {
         under.map(|(_, key)| last(key)).sum()
     }
 
-    /// Replaces the histories with pruned ones (see [`crate::check::forget`]). Call only when no operation is pending.
+    /// Replaces the histories with pruned ones (see [`crate::check::prune`]). Call only when no operation is pending.
     pub fn replace(&self, keys: BTreeMap<String, KeyHistory>) {
         *self.keys.lock() = keys;
     }

@@ -38,7 +38,7 @@ fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> 
         want: Want::All,
         marker: None,
     };
-    let at = queue.k2v().at(&**engine).unwrap();
+    let at = queue.k2v().log_position(&**engine).unwrap();
     TABLES().read_k2v_range(&*engine.snapshot(), &request, at).unwrap()
 }
 

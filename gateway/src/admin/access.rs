@@ -2,7 +2,7 @@
 
 use super::{Admin, AdminResult};
 use crate::api::authorize::effective;
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::{Bucket, CallerAccess, DomainError, VersioningMode};
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;

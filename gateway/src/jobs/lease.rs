@@ -7,7 +7,7 @@
 //!
 //! Both are advisory: two gateways can hold the same lease at once. The work itself must be safe to run concurrently.
 
-use crate::data::control::known::read_record;
+use crate::data::control::cached_settings::read_record;
 use crate::data::{DomainError, DomainResult, Gateway, Shard};
 use hayloft_common::env::BackOff;
 use hayloft_common::id::BucketId;

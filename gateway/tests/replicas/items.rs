@@ -78,7 +78,7 @@ impl Items {
         let mut marker = Marker::new(place, request.range.clone());
         let (mut page, mut bytes, mut range) = (RangePage::default(), 0, request.range.clone());
         while !range.is_empty() {
-            let at = self.commit.k2v().at(&*self.engine).unwrap();
+            let at = self.commit.k2v().log_position(&*self.engine).unwrap();
             let remaining = ReadK2vRange { range: range.clone(), ..request.clone() };
             let reply = self.tables.read_k2v_range(&*self.engine, &remaining, at).unwrap();
             if reply.expired {

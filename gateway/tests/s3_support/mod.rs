@@ -7,7 +7,7 @@ use hayloft_common::env::Env;
 use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::api::auth::AuthConfig;
 use hayloft_gateway::api::k2v::K2vApi;
-use hayloft_gateway::api::s3::unknown::Unknown;
+use hayloft_gateway::api::s3::unknown::UnknownNameHandler;
 use hayloft_gateway::api::s3::{Polls, S3Api, S3Config};
 use hayloft_gateway::api::sts::WithSts;
 use hayloft_gateway::data::{Gateway, NewKey};
@@ -106,7 +106,7 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
         let s3 = S3Config {
             auth: auth.clone(),
             root_domain: Some("s3.test".into()),
-            unknown: Unknown::default(),
+            unknown: UnknownNameHandler::default(),
             polls: Polls::new(env.clone(), stop),
         };
         Arc::new(WithSts::new(S3Api::new(gateway.clone(), env.clone(), s3), gateway, env, &auth))

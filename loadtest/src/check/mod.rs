@@ -26,7 +26,7 @@ pub use copies::copies;
 pub use leaks::leaks;
 pub use listing::{ListedSize, listing};
 pub use monotonic::monotonic;
-pub use register::{allowed, forget, reads, states_at};
+pub use register::{allowed, prune, reads, states_at};
 pub use replicas::replicas;
 pub use shares::{Holder, shares};
 pub use versions::{Event, VersionOp, versions};

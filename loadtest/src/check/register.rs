@@ -52,7 +52,7 @@ pub fn reads(name: &str, key: &KeyHistory) -> Vec<Violation> {
 }
 
 /// Prunes a history: drops all reads, and the writes that no read from `now` on may return.
-pub fn forget(key: &KeyHistory, now: Duration) -> KeyHistory {
+pub fn prune(key: &KeyHistory, now: Duration) -> KeyHistory {
     let acked = |write: &&Write| write.outcome == Outcome::Acked && write.end.is_some_and(|end| end < now);
     let is_readable =
         |write: &&Write| write.outcome != Outcome::Refused && !superseded(&key.writes, write.end, now);
@@ -164,14 +164,14 @@ mod tests {
             }).collect();
             writes.sort_by_key(|write| write.start);
             let key = KeyHistory { writes, ..KeyHistory::default() };
-            let pruned = forget(&key, ms(28));
+            let pruned = prune(&key, ms(28));
             let sorted = |key: &KeyHistory| {
                 let mut states = states_at(key, ms(at), ms(at + 1));
                 states.sort();
                 states
             };
             prop_assert_eq!(sorted(&key), sorted(&pruned));
-            prop_assert_eq!(&forget(&pruned, ms(28)), &pruned);
+            prop_assert_eq!(&prune(&pruned, ms(28)), &pruned);
             prop_assert!(!sorted(&key).is_empty());
         }
     }

@@ -6,7 +6,7 @@ use crate::check;
 use crate::cluster::Daemon;
 use crate::faults::{Fault, HOUR_MS, TEN_YEARS_MS};
 use crate::testbed::{Testbed, no_failures};
-use crate::workload::{Keys, Site, observe};
+use crate::workload::{Keys, WorkloadContext, observe};
 use anyhow::{Context as _, Result, bail};
 use jiff::fmt::rfc2822::DateTimeParser;
 
@@ -14,13 +14,13 @@ const MINUTE: i64 = 60_000;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     setup.gateways(2).await?;
-    let (site, prefix) = setup.site("clock");
+    let (ctx, prefix) = setup.workload_context("clock");
     let keys = Keys::new(&prefix, args.keys.clamp(4, 40));
-    let unskewed = site.with_client(setup.s3.pinned(0));
+    let unskewed = ctx.with_client(setup.s3.pinned(0));
     let offsets = [HOUR_MS, -HOUR_MS, TEN_YEARS_MS, -TEN_YEARS_MS, 0];
     for offset in offsets {
         Fault::ClockSkew(Daemon::gateway(1), offset).inject(setup).await?;
-        let skewed = site.with_client(setup.s3.pinned(1));
+        let skewed = ctx.with_client(setup.s3.pinned(1));
         setup.healthy_through(&skewed.s3).await.with_context(|| format!("offset {offset} ms"))?;
         for (index, key) in keys.all().enumerate() {
             // Alternate between inline objects and objects with blocks.
@@ -30,9 +30,9 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         }
         let modified = last_modified(setup, &skewed, &keys.name(0)).await;
         let modified = modified.with_context(|| format!("offset {offset} ms"))?;
-        no_failures(&site).with_context(|| format!("offset {offset} ms"))?;
-        let mut violations = std::mem::take(&mut *site.violations.lock());
-        for (name, key) in &site.history.snapshot() {
+        no_failures(&ctx).with_context(|| format!("offset {offset} ms"))?;
+        let mut violations = std::mem::take(&mut *ctx.violations.lock());
+        for (name, key) in &ctx.history.snapshot() {
             violations.extend(check::reads(name, key));
         }
         if let Some(first) = violations.first() {
@@ -40,14 +40,14 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         }
         println!("  offset {offset} ms: {} keys verified, Last-Modified {modified}", keys.count());
     }
-    let (writes, reads) = site.history.counts();
+    let (writes, reads) = ctx.history.counts();
     Ok(format!("{} offsets, {writes} writes, {reads} reads, no violation", offsets.len()))
 }
 
-/// Checks that an object just written through `site` has about the current time as its `Last-Modified`.
-async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String> {
-    site.write(key, 10, None).await;
-    let modified = site.s3.head(key).await?.last_modified;
+/// Checks that an object just written through `ctx` has about the current time as its `Last-Modified`.
+async fn last_modified(setup: &Testbed, ctx: &WorkloadContext, key: &str) -> Result<String> {
+    ctx.write(key, 10, None).await;
+    let modified = ctx.s3.head(key).await?.last_modified;
     let time = DateTimeParser::new()
         .parse_timestamp(&modified)
         .with_context(|| format!("Last-Modified {modified:?}"))?;
@@ -59,7 +59,7 @@ async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String
 }
 
 /// `a` and `b` take turns writing and deleting; both read after each.
-async fn alternate_writes(a: &Site, b: &Site, key: &str, len: u64) {
+async fn alternate_writes(a: &WorkloadContext, b: &WorkloadContext, key: &str, len: u64) {
     let read_both = async || {
         observe(a, key).await;
         observe(b, key).await;

@@ -19,21 +19,21 @@ const REPAIR_TIME: Duration = Duration::from_secs(10);
 const MAX_FILES: usize = 100;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
-    let (site, prefix) = setup.site("damage");
+    let (ctx, prefix) = setup.workload_context("damage");
     let keys = Keys::new(&prefix, args.keys.min(200));
     let mix = Mix::default();
     let writers = (0..8u32).map(|writer| {
-        let (site, keys) = (site.clone(), keys.clone());
+        let (ctx, keys) = (ctx.clone(), keys.clone());
         let mut random = SmallRng::seed_from_u64(setup.seed ^ u64::from(writer));
         async move {
             for index in (writer..keys.count()).step_by(8) {
-                site.write(&keys.name(index), mix.size(&mut random), None).await;
+                ctx.write(&keys.name(index), mix.size(&mut random), None).await;
             }
         }
     });
     run_concurrently(&setup.env, "writer", writers).await;
-    no_failures(&site)?;
-    verify(setup, &site, &keys, args.monotonic).await.context("before the damage")?;
+    no_failures(&ctx)?;
+    verify(setup, &ctx, &keys, args.monotonic).await.context("before the damage")?;
 
     let node = setup.processes.member(Daemon::storage(0))?;
     let mut files = Vec::new();
@@ -56,14 +56,14 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let [flipped, truncated, removed] = counts;
     println!("  {}: {flipped} files with a flipped bit, {truncated} truncated, {removed} removed", node.name);
     for _ in 0..3 {
-        verify(setup, &site, &keys, args.monotonic).await.context("after the damage")?;
+        verify(setup, &ctx, &keys, args.monotonic).await.context("after the damage")?;
     }
-    no_failures(&site)?;
+    no_failures(&ctx)?;
     tokio::time::sleep(REPAIR_TIME).await;
-    let verified = verify_from_node(setup, Daemon::storage(0), &site, &keys, args.monotonic).await;
+    let verified = verify_from_node(setup, Daemon::storage(0), &ctx, &keys, args.monotonic).await;
     let verified = verified.context("from the damaged node alone")?;
-    no_failures(&site)?;
-    verify(setup, &site, &keys, args.monotonic).await.context("with all disks again")?;
+    no_failures(&ctx)?;
+    verify(setup, &ctx, &keys, args.monotonic).await.context("with all disks again")?;
     Ok(format!(
         "{} damaged files ({flipped} flipped, {truncated} truncated, {removed} removed), every read correct; repaired: {} reads verified from that \
          node alone",

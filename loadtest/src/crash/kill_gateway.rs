@@ -16,13 +16,13 @@ use std::time::Duration;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     setup.gateways(2).await?;
-    let (site, prefix) = setup.site("kill-gateway");
+    let (ctx, prefix) = setup.workload_context("kill-gateway");
     let keys = Keys::new(&prefix, 1);
     let key = keys.name(0);
-    let through_second = site.with_client(setup.s3.pinned(1));
+    let through_second = ctx.with_client(setup.s3.pinned(1));
     let (old, outcome) = through_second.write(&key, 5_000_000, None).await;
     if outcome != Outcome::Acked {
-        bail!("the old object could not be written: {:?}", site.failures.lock());
+        bail!("the old object could not be written: {:?}", ctx.failures.lock());
     }
 
     let size = args.transfer_mib << 20;
@@ -55,17 +55,17 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         Err(error) => println!("  upload broken after at least {} bytes: {error}", size / 2),
     }
 
-    let start = site.env.now();
+    let start = ctx.env.now();
     if observe(&through_second, &key).await != Observed::State(old) {
-        bail!("the old object is not intact: {:?}, {:?}", site.violations.lock(), site.failures.lock());
+        bail!("the old object is not intact: {:?}, {:?}", ctx.violations.lock(), ctx.failures.lock());
     }
-    let took = site.env.now().saturating_sub(start);
+    let took = ctx.env.now().saturating_sub(start);
     through_second.write(&key, 1_000_000, None).await;
     let failures = through_second.failures.lock().clone();
     if !failures.is_empty() {
         bail!("the second gateway failed: {failures:?}");
     }
     heal_until_serving(setup).await?;
-    verify(setup, &site, &keys, args.monotonic).await?;
+    verify(setup, &ctx, &keys, args.monotonic).await?;
     Ok(format!("old object intact, read through the second gateway in {}", duration_text(took)))
 }

@@ -26,8 +26,8 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
             );
         }
     }
-    let (site, prefix) = setup.site("memory");
-    let site = site.with_client(setup.s3.pinned(0));
+    let (ctx, prefix) = setup.workload_context("memory");
+    let ctx = ctx.with_client(setup.s3.pinned(0));
     let keys = Keys::new(&prefix, args.transfers as u32);
     tokio::time::sleep(IDLE_WAIT).await;
     let idle = max_by_role(setup, |usage| usage.rss_kib)?;
@@ -36,11 +36,11 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         reset_peak(pid)?;
     }
     let uploads = keys.all().map(|key| {
-        let site = site.clone();
-        async move { site.write(&key, size, None).await }
+        let ctx = ctx.clone();
+        async move { ctx.write(&key, size, None).await }
     });
     run_concurrently(&setup.env, "upload", uploads).await;
-    no_failures(&site)?;
+    no_failures(&ctx)?;
     let uploads = max_by_role(setup, |usage| usage.peak_kib)?;
     println!("  {} uploads of {} MiB at once: {}", args.transfers, args.transfer_mib, format_peaks(&uploads));
 
@@ -48,18 +48,18 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         reset_peak(pid)?;
     }
     let downloads = keys.all().map(|key| {
-        let site = site.clone();
-        async move { observe(&site, &key).await }
+        let ctx = ctx.clone();
+        async move { observe(&ctx, &key).await }
     });
     run_concurrently(&setup.env, "download", downloads).await;
-    no_failures(&site)?;
-    if let Some(violation) = site.violations.lock().first() {
+    no_failures(&ctx)?;
+    if let Some(violation) = ctx.violations.lock().first() {
         bail!("{violation}");
     }
     let downloads = max_by_role(setup, |usage| usage.peak_kib)?;
     println!("  {} downloads at once: {}", args.transfers, format_peaks(&downloads));
     for key in keys.all() {
-        site.delete(&key).await;
+        ctx.delete(&key).await;
     }
     tokio::time::sleep(IDLE_WAIT).await;
     let after = max_by_role(setup, |usage| usage.rss_kib)?;

@@ -1,8 +1,8 @@
 //! Benchmarks two S3 endpoints in one run. Measurements alternate between them, so that machine noise affects both equally.
 
-use super::latency::{Chart, Subject, measure};
+use super::latency::{LatencyOptions, Subject, measure};
 use super::target::Target;
-use super::work::{Kind, Scale, Work};
+use super::work::{Kind, Scale, WorkloadGenerator};
 use super::{LoadMode, Plan, engine, series};
 use crate::client::{S3, Settings};
 use crate::report::{Operation, Run, Table, ratio};
@@ -96,7 +96,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
             Ok(Subject { name: name.to_owned(), target })
         })
         .collect::<Result<Vec<_>>>()?;
-    let chart = Chart { calls: args.calls, large: false, only: &args.only, pause: Duration::ZERO };
+    let chart = LatencyOptions { calls: args.calls, large: false, only: &args.only, pause: Duration::ZERO };
     let operations = measure(env, &subjects, &chart).await?;
     println!("\n{}", calls_table(&operations));
     let mut runs = Vec::new();
@@ -108,7 +108,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
         seed: 1,
     };
     let base = format!("compare-{:x}/", env.random_u64());
-    let work = Work::new(Kind::Mixed, scale, &base);
+    let work = WorkloadGenerator::new(Kind::Mixed, scale, &base);
     if args.rounds > 0 {
         for subject in &subjects {
             engine::fill(&subject.target, &work).await?;

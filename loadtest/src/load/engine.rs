@@ -3,7 +3,7 @@
 use super::op::{Done, Op, is_retryable};
 use super::series::Sample;
 use super::target::Target;
-use super::work::{Client, Work};
+use super::work::{Client, WorkloadGenerator};
 use crate::client::Error;
 use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result, ensure};
@@ -53,14 +53,14 @@ pub struct Plan {
 /// The state shared by all workers.
 struct Shared {
     target: Target,
-    work: Work,
+    work: WorkloadGenerator,
     plan: Plan,
     begun: Duration,
     next: AtomicU64,
 }
 
 /// Preloads the workload's data.
-pub async fn fill(target: &Target, work: &Work) -> Result<()> {
+pub async fn fill(target: &Target, work: &WorkloadGenerator) -> Result<()> {
     let needed = Arc::new(work.preload_ops());
     let next = Arc::new(AtomicU64::new(0));
     let largest = work.objects().iter().map(|(_, size)| *size).max().unwrap_or(0);
@@ -85,7 +85,11 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
 
 /// Runs `work`. Returns a sample for every request that was due in the measured period, and the errors of those that finally failed. Requests go to
 /// the first endpoint of `target`, and retries to the others.
-pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
+pub async fn run(
+    target: &Target,
+    work: &WorkloadGenerator,
+    plan: Plan,
+) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
     if let LoadMode::Open(rate) = plan.pace {
         ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests per second is out of range");
     }

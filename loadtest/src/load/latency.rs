@@ -91,7 +91,7 @@ pub struct Subject {
 }
 
 /// The options of a latency measurement.
-pub struct Chart<'a> {
+pub struct LatencyOptions<'a> {
     /// The number of calls per operation. Expensive operations run only a percentage of them.
     pub calls: u64,
     /// Whether to include large objects.
@@ -217,8 +217,8 @@ impl OperationRunner<'_> {
 }
 
 /// Measures the latency of each selected operation on each store.
-pub async fn measure(env: &Env, subjects: &[Subject], chart: &Chart<'_>) -> Result<Vec<Operation>> {
-    let Chart { calls, large, only, pause } = *chart;
+pub async fn measure(env: &Env, subjects: &[Subject], chart: &LatencyOptions<'_>) -> Result<Vec<Operation>> {
+    let LatencyOptions { calls, large, only, pause } = *chart;
     let mut operations = Vec::new();
     let base = format!("latency-{:x}/", env.random_u64());
     for (number, (name, kind, percent, budget)) in CHART.iter().chain(large.then_some(&LARGE)).enumerate() {

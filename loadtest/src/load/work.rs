@@ -62,7 +62,7 @@ pub struct Scale {
 
 /// A workload: objects to begin with, and an endless sequence of requests for each client.
 #[derive(Clone, Debug)]
-pub struct Work {
+pub struct WorkloadGenerator {
     kind: Kind,
     scale: Scale,
     prefix: String,
@@ -110,7 +110,7 @@ fn mail_size(number: u64) -> u64 {
     if number.is_multiple_of(16) { 700 << 10 } else { 2048 + number % 30_000 }
 }
 
-impl Work {
+impl WorkloadGenerator {
     /// Creates a workload whose keys all start with `prefix`.
     pub fn new(kind: Kind, scale: Scale, prefix: &str) -> Self {
         Self { kind, scale, prefix: prefix.to_owned(), zipf: Zipf::new(scale.objects, 0.99) }
@@ -315,7 +315,7 @@ mod tests {
     const SCALE: Scale = Scale { objects: 200, keys: 2500, volumes: 3 };
 
     fn draw(kind: Kind, client_id: u64, count: usize) -> Vec<Op> {
-        let work = Work::new(kind, SCALE, "p/");
+        let work = WorkloadGenerator::new(kind, SCALE, "p/");
         let mut client = Client::new(SmallRng::seed_from_u64(client_id), client_id);
         (0..count).map(|_| work.next(&mut client)).collect()
     }
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn workloads_read_only_preloaded_data() {
         for kind in Kind::value_variants() {
-            let work = Work::new(*kind, SCALE, "p/");
+            let work = WorkloadGenerator::new(*kind, SCALE, "p/");
             let (objects, needed): (BTreeMap<_, _>, _) =
                 (work.objects().into_iter().collect(), work.preload_ops());
             for op in draw(*kind, 5, 2000) {

@@ -44,9 +44,9 @@ pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
 }
 
 async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
-    let (site, prefix) = bed.site("race");
+    let (ctx, prefix) = bed.workload_context("race");
     let (responses, first_errors) = Default::default();
-    let shared = Shared { env: site.env, s3: site.s3.with_timeout(REQUEST_TIMEOUT), responses, first_errors };
+    let shared = Shared { env: ctx.env, s3: ctx.s3.with_timeout(REQUEST_TIMEOUT), responses, first_errors };
     let is_over = AtomicBool::new(args.no_faults);
     let mut faults = Schedule::new(bed, Preset::race(), seed).await?;
     let work = async {

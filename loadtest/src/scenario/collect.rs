@@ -26,7 +26,7 @@ fn usage(bed: &Testbed) -> Result<(u64, u64)> {
 }
 
 pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
-    let (site, prefix) = bed.site("collect");
+    let (ctx, prefix) = bed.workload_context("collect");
     let keys = Keys::new(&prefix, cx.args.objects());
     bed.converged(true, cx.args.limit()).await.context("while empty")?;
     let empty = usage(bed)?;
@@ -38,7 +38,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         4..9 => 20 << 10,
         _ => 150 << 10,
     };
-    let (bytes, took) = fill(&site, &keys, size).await.context("filling")?;
+    let (bytes, took) = fill(&ctx, &keys, size).await.context("filling")?;
     cx.measurements.mib("written", bytes);
     cx.measurements.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
     let full = usage(bed)?;
@@ -46,7 +46,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     cx.measurements.mib("full: blocks", full.1);
     ensure!(full.0 + full.1 > 2 * bytes, "the disks do not hold what was written");
     let start = bed.env.now();
-    delete_keys(&site, &keys, |_| true).await?;
+    delete_keys(&ctx, &keys, |_| true).await?;
     cx.measurements.seconds("deleted in", bed.env.now().saturating_sub(start));
     bed.converged(true, cx.args.limit()).await.context("collecting")?;
     cx.measurements.seconds("nothing left to collect after", bed.env.now().saturating_sub(start));
@@ -76,7 +76,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let listed = site.s3.list_all(&prefix).await?;
+    let listed = ctx.s3.list_all(&prefix).await?;
     ensure!(listed.is_empty(), "{} deleted objects are listed", listed.len());
     Ok(())
 }

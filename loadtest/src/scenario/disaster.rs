@@ -10,7 +10,7 @@ use crate::testbed::{
     Load, RETRY_TIMEOUT, Testbed, check_history, data_dirs, delete_dir, fill_mib, metadata_dir, no_failures,
     verify, verify_from_node,
 };
-use crate::workload::{Keys, Mix, Site};
+use crate::workload::{Keys, Mix, WorkloadContext};
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
@@ -19,23 +19,23 @@ const LOAD_DURATION: Duration = Duration::from_secs(4);
 
 /// Objects that do not change, and the keys of the background load.
 struct Data {
-    site: Site,
+    ctx: WorkloadContext,
     static_keys: Keys,
     active_keys: Keys,
     bytes: u64,
 }
 
 async fn data(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
-    let (site, prefix) = bed.site("disaster");
-    let (static_keys, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
+    let (ctx, prefix) = bed.workload_context("disaster");
+    let (static_keys, bytes, _) = fill_mib(&ctx, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.measurements.mib("data", bytes);
-    Ok(Data { site, static_keys, active_keys: Keys::new(&format!("{prefix}busy/"), 200), bytes })
+    Ok(Data { ctx, static_keys, active_keys: Keys::new(&format!("{prefix}busy/"), 200), bytes })
 }
 
 /// Starts the clients, and lets them run for a while.
 async fn load(cx: &Context<'_>, data: &Data) -> Load {
     let mix = Mix { max_size: 256 << 10, multipart: 0, ..Mix::default() };
-    let load = Load::start(&data.site, &data.active_keys, mix, cx.args.clients, cx.seed);
+    let load = Load::start(&data.ctx, &data.active_keys, mix, cx.args.clients, cx.seed);
     tokio::time::sleep(LOAD_DURATION).await;
     load
 }
@@ -46,10 +46,10 @@ async fn verify_recovery(cx: &mut Context<'_>, bed: &Testbed, data: &Data, load:
     load.stop().await?;
     let took = bed.converged(false, cx.args.limit()).await?;
     cx.measurements.seconds("whole again", took);
-    check_history(&data.site, false)?;
-    no_failures(&data.site).context("client requests failed")?;
-    verify(bed, &data.site, &data.active_keys, false).await?;
-    verify(bed, &data.site, &data.static_keys, false).await?;
+    check_history(&data.ctx, false)?;
+    no_failures(&data.ctx).context("client requests failed")?;
+    verify(bed, &data.ctx, &data.active_keys, false).await?;
+    verify(bed, &data.ctx, &data.static_keys, false).await?;
     Ok(())
 }
 
@@ -100,9 +100,9 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     let clients = load(cx, &data).await;
     Fault::KillAll.inject(bed).await?;
     clients.stop().await?;
-    data.site.history.close_unknown(data.site.env.now());
+    data.ctx.history.close_unknown(data.ctx.env.now());
     // Requests are expected to fail during a power cut.
-    data.site.failures.lock().clear();
+    data.ctx.failures.lock().clear();
     let took = heal_until_serving(bed).await?;
     cx.measurements.seconds("serving again after", took);
     let clients = load(cx, &data).await;
@@ -142,7 +142,7 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Re
         verify_recovery(cx, bed, &data, clients).await.with_context(|| name.clone())?;
         cx.measurements.mib(format!("{name}: exchanged with other nodes"), links.bytes_of_node(&name) - sent);
     }
-    let verified = verify_from_node(bed, Daemon::storage(1), &data.site, &data.static_keys, false).await;
+    let verified = verify_from_node(bed, Daemon::storage(1), &data.ctx, &data.static_keys, false).await;
     verified.context("from the node that lost its metadata alone")?;
     Ok(())
 }

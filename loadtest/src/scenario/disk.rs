@@ -17,13 +17,13 @@ const PROBE_BYTES: u64 = 256 << 20;
 
 /// Deletes a data directory. With `remove_from_config`, the node is restarted without it; otherwise it keeps running.
 pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_config: bool) -> Result<()> {
-    let (site, prefix) = bed.site("disk");
+    let (ctx, prefix) = bed.workload_context("disk");
     let mib = cx.args.mib(2048);
     let dirs = data_dirs(&bed.processes.member(VICTIM)?.config)?;
     let needed = (mib << 20) * 4 + PROBE_BYTES;
     ensure!(machine_disk_free(&dirs[0])? > needed, "needs {} MiB of free disk", needed >> 20);
     cx.measurements.add("sequential write of the disk", disk_speed(&dirs[0], &cx.env.clone())?, "MB/s");
-    let (keys, bytes, took) = fill_mib(&site, &prefix, mib).await.context("filling")?;
+    let (keys, bytes, took) = fill_mib(&ctx, &prefix, mib).await.context("filling")?;
     cx.measurements.mib("data", bytes);
     cx.measurements.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
     bed.converged(false, cx.args.limit()).await.context("before the disk loss")?;
@@ -32,7 +32,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_con
     let (before, lost_bytes) = (usage(&dirs), block_usage(&dirs[1]));
     ensure!(lost_bytes > bytes / 10, "the second disk holds only {lost_bytes} bytes: nothing to lose");
     let links = bed.links()?;
-    let reader = Load::readers(&site, &keys, cx.args.clients, cx.seed);
+    let reader = Load::readers(&ctx, &keys, cx.args.clients, cx.seed);
     tokio::time::sleep(Duration::from_secs(2)).await;
     let name = bed.name(VICTIM)?;
     let sent = links.bytes_of_node(&name);
@@ -57,18 +57,18 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_con
     let convergence_time = bed.converged(false, cx.args.limit()).await?;
     let moved = links.bytes_of_node(&name) - sent;
     let reads = reader.stop().await?;
-    no_failures(&site).context("while the disk was gone")?;
+    no_failures(&ctx).context("while the disk was gone")?;
     cx.measurements.mib("lost with the disk", lost_bytes);
     cx.measurements.seconds("full redundancy after", refilled);
     cx.measurements.add("restored at", lost_bytes as f64 / 1e6 / refilled.as_secs_f64(), "MB/s");
     cx.measurements.mib("fetched from other nodes", moved);
     cx.measurements.seconds("found whole by verify after another", convergence_time);
     cx.measurements.add("reads meanwhile, none failed", reads as f64, "");
-    verify(bed, &site, &keys, false).await.context("after the repair")?;
+    verify(bed, &ctx, &keys, false).await.context("after the repair")?;
     let verified =
-        verify_from_node(bed, VICTIM, &site, &keys, false).await.context("from the repaired node alone")?;
+        verify_from_node(bed, VICTIM, &ctx, &keys, false).await.context("from the repaired node alone")?;
     println!("  {} reads verified from the repaired node alone", verified.reads);
-    no_failures(&site)
+    no_failures(&ctx)
 }
 
 /// Leaves only the directory `kept` in a node's configuration.

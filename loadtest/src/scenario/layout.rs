@@ -4,7 +4,7 @@
 use super::context::Context;
 use crate::faults::{Preset, Schedule, assign};
 use crate::testbed::{Load, RETRY_TIMEOUT, Testbed, check_history, fill_mib, number, verify};
-use crate::workload::{Keys, Mix, Site};
+use crate::workload::{Keys, Mix, WorkloadContext};
 use anyhow::{Context as _, Result, bail};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,27 +32,27 @@ fn steps(id: impl Fn(usize) -> Result<String>) -> Result<Vec<Step>> {
 }
 
 pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
-    let (mut site, prefix) = bed.site("layout");
+    let (mut ctx, prefix) = bed.workload_context("layout");
     // This scenario kills gateways, so clients retry a failed read on the next gateway.
-    site.read_retries = 4;
-    let (preloaded, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
+    ctx.read_retries = 4;
+    let (preloaded, bytes, _) = fill_mib(&ctx, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.measurements.mib("data at rest", bytes);
     let keys = Keys::new(&format!("{prefix}busy/"), 300);
     let daemons = bed.processes.storage();
     let ids: Vec<String> = daemons.iter().map(|daemon| bed.node_id(*daemon)).collect::<Result<_>>()?;
     let id = |number: usize| ids.get(number - 1).cloned().context("the cluster has too few nodes");
     for (index, step) in steps(id)?.into_iter().enumerate() {
-        change(cx, bed, &site, &keys, &step, index as u64, bytes)
+        change(cx, bed, &ctx, &keys, &step, index as u64, bytes)
             .await
             .with_context(|| step.name.to_owned())?;
-        check_history(&site, false).with_context(|| step.name.to_owned())?;
-        check_no_failed_reads(&site).with_context(|| step.name.to_owned())?;
+        check_history(&ctx, false).with_context(|| step.name.to_owned())?;
+        check_no_failed_reads(&ctx).with_context(|| step.name.to_owned())?;
     }
     let convergence_time = bed.converged(false, cx.args.limit()).await?;
     cx.measurements.seconds("whole after the last change", convergence_time);
-    verify(bed, &site, &keys, false).await?;
-    verify(bed, &site, &preloaded, false).await?;
-    print_failed_writes(&site);
+    verify(bed, &ctx, &keys, false).await?;
+    verify(bed, &ctx, &preloaded, false).await?;
+    print_failed_writes(&ctx);
     Ok(())
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
 async fn change(
     cx: &mut Context<'_>,
     bed: &mut Testbed,
-    site: &Site,
+    ctx: &WorkloadContext,
     keys: &Keys,
     step: &Step,
     index: u64,
@@ -70,8 +70,8 @@ async fn change(
     let links = bed.links()?;
     let mix = Mix { max_size: 512 << 10, multipart: 1, checked_list: 1, ..Mix::default() };
     let seed = cx.seed.wrapping_add(index << 32);
-    let (done_before, sent_before) = (site.done.load(Ordering::Relaxed), links.bytes_between_nodes());
-    let load = Load::start(site, keys, mix, cx.args.clients, seed);
+    let (done_before, sent_before) = (ctx.done.load(Ordering::Relaxed), links.bytes_between_nodes());
+    let load = Load::start(ctx, keys, mix, cx.args.clients, seed);
     let operator = bed.operator.clone();
     let (env, limit) = (bed.env.clone(), cx.args.limit());
     let is_finished = AtomicBool::new(false);
@@ -102,21 +102,21 @@ async fn change(
     let roles = layout.get("roles").and_then(serde_json::Value::as_array).into_iter().flatten();
     let copies: u64 = roles.filter_map(|role| role.get("storedPartitions")?.as_u64()).sum();
     let partitions = copies / number(&layout, "/parameters/replicationFactor")?.max(1);
-    let active_bytes: u64 = site.history.live_bytes(keys.prefix());
+    let active_bytes: u64 = ctx.history.live_bytes(keys.prefix());
     // Estimate the minimum transfer: each moved partition replica holds `1 / partitions` of the data.
     let min_moved = (preloaded + active_bytes) * applied.moved_partitions / partitions.max(1);
     cx.measurements.seconds(format!("{name}: time"), took);
     cx.measurements.mib(format!("{name}: had to move"), min_moved);
     cx.measurements.mib(format!("{name}: moved"), sent);
-    let requests = site.done.load(Ordering::Relaxed) - done_before;
+    let requests = ctx.done.load(Ordering::Relaxed) - done_before;
     cx.measurements.add(format!("{name}: requests"), requests as f64, "");
     cx.measurements.add(format!("{name}: kills"), kills as f64, "");
     Ok(())
 }
 
 /// Reads and listings must all have been answered, by some gateway.
-fn check_no_failed_reads(site: &Site) -> Result<()> {
-    let failures = site.failures.lock().clone();
+fn check_no_failed_reads(ctx: &WorkloadContext) -> Result<()> {
+    let failures = ctx.failures.lock().clone();
     let reads: Vec<_> = failures
         .iter()
         .filter(|(kind, _)| ["get: ", "head: ", "list: "].iter().any(|start| kind.starts_with(start)))
@@ -125,8 +125,8 @@ fn check_no_failed_reads(site: &Site) -> Result<()> {
 }
 
 /// Prints the remaining failures, which are writes through a killed gateway.
-fn print_failed_writes(site: &Site) {
-    for (kind, failure) in site.failures.lock().iter() {
+fn print_failed_writes(ctx: &WorkloadContext) {
+    for (kind, failure) in ctx.failures.lock().iter() {
         println!("  {kind}: {failure:?}");
     }
 }

@@ -19,9 +19,9 @@ const QUIET_POLLS: u32 = 10;
 const QUIET_BYTES: u64 = 32 << 10;
 
 pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
-    let (site, prefix) = bed.site("offline");
+    let (ctx, prefix) = bed.workload_context("offline");
     let keys = Keys::new(&prefix, cx.args.objects());
-    let (_, took) = fill(&site, &keys, |_| SIZE).await.context("filling")?;
+    let (_, took) = fill(&ctx, &keys, |_| SIZE).await.context("filling")?;
     cx.measurements.add("objects", f64::from(keys.count()), "");
     cx.measurements.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
     bed.converged(false, cx.args.limit()).await.context("before the node was stopped")?;
@@ -30,8 +30,8 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     Fault::Kill(OFFLINE_NODE).inject(bed).await?;
     println!("  {name} is offline");
     // Every object is touched: even ones are overwritten (with another length), odd ones deleted.
-    write_keys(&site, &keys, |index| (index % 2 == 0).then_some(SIZE + 1)).await?;
-    delete_keys(&site, &keys, |index| index % 2 == 1).await?;
+    write_keys(&ctx, &keys, |index| (index % 2 == 0).then_some(SIZE + 1)).await?;
+    delete_keys(&ctx, &keys, |index| index % 2 == 1).await?;
 
     let links = bed.links()?;
     let sent = links.bytes_of_node(&name);
@@ -49,7 +49,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     cx.measurements.mib("names and content of the difference", difference);
     cx.measurements.mib("exchanged with other nodes", exchanged);
     ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot have caught up");
-    verify(bed, &site, &keys, false).await?;
+    verify(bed, &ctx, &keys, false).await?;
     Ok(())
 }
 

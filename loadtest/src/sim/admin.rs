@@ -135,7 +135,7 @@ impl AdminClient<'_> {
             exchange(admin?, (endpoint, &query), &body).await
         });
         answer.await.ok_or(AdminFailure::NoAnswer)?.unwrap_or_else(|error| {
-            world.fault(format!("{} cannot be called: {error:#}", endpoint.name()));
+            world.fail_run(format!("{} cannot be called: {error:#}", endpoint.name()));
             Err(AdminFailure::NoAnswer)
         })
     }

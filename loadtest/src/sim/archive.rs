@@ -5,7 +5,7 @@
 //! deletes other buckets.
 
 use super::admin::gateway_on_cluster_time;
-use super::clients::{Failure, Site};
+use super::clients::{Failure, SimContext};
 use super::content::{ContentSpec, body, read};
 use super::options::Redundancy;
 use hayloft_common::env::Env;
@@ -35,19 +35,19 @@ pub(super) const YEAR: Duration = Duration::from_hours(365 * 24);
 /// A bucket separate from the workloads', and the gateway through which it is used.
 #[derive(Clone)]
 pub(super) struct BucketClient {
-    site: Site,
+    ctx: SimContext,
     gateway: usize,
     pub(super) bucket: Arc<Bucket>,
 }
 
 impl BucketClient {
-    pub(super) async fn create(site: &Site, gateway: usize, name: String) -> Result<Self, Failure> {
-        let created = site.call(gateway, move |daemon| async move {
+    pub(super) async fn create(ctx: &SimContext, gateway: usize, name: String) -> Result<Self, Failure> {
+        let created = ctx.call(gateway, move |daemon| async move {
             let new = NewBucket { global_alias: Some(name.clone()), ..NewBucket::default() };
             daemon.gateway.control.create_bucket(new).await?;
             daemon.gateway.control.resolve(&name).await
         });
-        Ok(Self { site: site.clone(), gateway, bucket: created.await? })
+        Ok(Self { ctx: ctx.clone(), gateway, bucket: created.await? })
     }
 
     async fn call<T: Send + 'static, F: Future<Output = Result<T, DomainError>> + Send + 'static>(
@@ -55,20 +55,20 @@ impl BucketClient {
         (operation, key): (&str, &str),
         work: impl FnOnce(Env, Arc<Gateway>, Arc<Bucket>) -> F,
     ) -> Result<T, Failure> {
-        let world = &self.site.world;
-        let result = self.site.call(self.gateway, |daemon| {
+        let world = &self.ctx.world;
+        let result = self.ctx.call(self.gateway, |daemon| {
             let (env, gateway) = gateway_on_cluster_time(world, &daemon);
             Box::pin(work(env, gateway, self.bucket.clone()))
         });
         let result = result.await;
-        self.site.tally(&format!("archive: {operation} {}", if result.is_ok() { "done" } else { "refused" }));
+        self.ctx.tally(&format!("archive: {operation} {}", if result.is_ok() { "done" } else { "refused" }));
         let outcome = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         world.log.event("a", format!("{operation} in {} [{key}]: {outcome}", self.bucket.name));
         result
     }
 
     pub(super) async fn put(&self, key: &str, retention: Option<Duration>) -> Result<Version, Failure> {
-        let (generation, knobs) = (self.site.history.generation(), &self.site.world.knobs);
+        let (generation, knobs) = (self.ctx.history.generation(), &self.ctx.world.knobs);
         let content = ContentSpec::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
         let class = (knobs.redundancy == Redundancy::Coding).then_some(StorageClass::Coded);
         let (mut metadata, body) = (content.metadata(), body(&content, 0..content.len, 0));
@@ -110,9 +110,9 @@ impl BucketClient {
     async fn expect_not_empty(&self) -> Result<(), Failure> {
         match self.delete_bucket().await {
             Ok(()) => {
-                self.site
+                self.ctx
                     .world
-                    .fault(format!("the bucket {} was deleted with its objects", self.bucket.name));
+                    .fail_run(format!("the bucket {} was deleted with its objects", self.bucket.name));
             }
             Err(Failure::Domain(DomainError::BucketNotEmpty { .. })) => {}
             Err(failure) => return Err(failure),
@@ -127,7 +127,7 @@ impl BucketClient {
             read(object, &content, 0..u64::MAX).await
         });
         if let Some(what) = mismatch.await.unwrap_or_else(|failure| Some(failure.to_string())) {
-            self.site.record_violation(
+            self.ctx.record_violation(
                 &expected.key,
                 format!("the protected version {name:?} is not intact: {what}"),
             );
@@ -152,8 +152,8 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Creates the bucket and its protected versions. Must be called while no faults are injected.
-    pub(super) async fn create(site: &Site, name: &str, retention: Duration) -> Result<Self, Failure> {
-        let client = BucketClient::create(site, 0, name.into()).await?;
+    pub(super) async fn create(ctx: &SimContext, name: &str, retention: Duration) -> Result<Self, Failure> {
+        let client = BucketClient::create(ctx, 0, name.into()).await?;
         let unversioned = client.put(UNVERSIONED, None).await?;
         let in_snapshot = client.put(IN_SNAPSHOT, None).await?;
         client.set(Versioning::NUMBER, Some(json!({ "Status": "Enabled" }))).await?;
@@ -175,7 +175,7 @@ impl Archive {
 
     /// Stores the lifecycle rules under a new ID, so that they are applied again. Unchanged rules are applied only once a day.
     async fn renew_rules(&self) -> Result<(), Failure> {
-        let id = self.client.site.history.generation().to_string();
+        let id = self.client.ctx.history.generation().to_string();
         let rules = json!({ "Rule": [
             { "ID": id, "Prefix": "aging/", "Status": "Enabled", "NoncurrentVersionExpiration": { "NoncurrentDays": 30 } },
             { "Prefix": TEMPORARY, "Status": "Enabled", "Expiration": { "Date": "2000-01-01T00:00:00Z" } },
@@ -201,7 +201,7 @@ impl Archive {
     }
 
     pub(super) async fn run(&mut self, until: Duration) {
-        let world = self.client.site.world.clone();
+        let world = self.client.ctx.world.clone();
         let random = &mut world.rng("archive");
         while world.log.now() < until {
             self.client.gateway = random.random_range(0..world.knobs.gateways.len());
@@ -226,8 +226,8 @@ impl Archive {
             7 => self.restore().await,
             8 => client.expect_not_empty().await,
             _ => {
-                let name = format!("scratch{}", client.site.history.generation());
-                let scratch = BucketClient::create(&client.site, client.gateway, name).await?;
+                let name = format!("scratch{}", client.ctx.history.generation());
+                let scratch = BucketClient::create(&client.ctx, client.gateway, name).await?;
                 scratch.put(TEMPORARY, None).await?;
                 scratch.expect_not_empty().await?;
                 scratch.delete(TEMPORARY, None).await?;
@@ -251,7 +251,7 @@ impl Archive {
         match expired.await {
             Err(Failure::Domain(DomainError::NoSuchKey { .. })) => {}
             other => client
-                .site
+                .ctx
                 .record_violation(TEMPORARY, format!("lifecycle rules did not expire it: {other:?}")),
         }
         for version in self.locked.iter().chain([&self.unversioned]) {

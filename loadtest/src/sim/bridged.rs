@@ -1,7 +1,7 @@
 //! Scripted faults in a cluster whose three nodes are all behind NAT, to check how soon it serves requests again. The nodes communicate through
 //! bridges: reachable nodes that relay connections.
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::knobs::{Knobs, Nat};
 use super::net::{HostId, Inbound};
 use super::options::Members;
@@ -16,7 +16,7 @@ const MAX_RECOVERY_TIME: Duration = Duration::from_secs(25);
 pub(super) fn behind_nat<F: Future<Output = ()>>(
     inbound: Inbound,
     zones: &[usize],
-    test: impl FnOnce(Site) -> F,
+    test: impl FnOnce(SimContext) -> F,
 ) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
@@ -28,19 +28,19 @@ pub(super) fn behind_nat<F: Future<Output = ()>>(
     QuietCluster::with(change).run(test);
 }
 
-fn gateway(site: &Site) -> HostId {
-    site.world.knobs.storage.len()
+fn gateway(ctx: &SimContext) -> HostId {
+    ctx.world.knobs.storage.len()
 }
 
 /// Injects `fault` during an upload. A later upload must succeed in time, and be readable.
-async fn recovers_from(site: &Site, fault: impl FnOnce()) {
-    assert!(site.put("t", 0, "before", 3 * BLOCK as u64, 0).await);
-    let upload = put(site, 0, "during", 20 * BLOCK, None, Duration::from_millis(100));
+async fn recovers_from(ctx: &SimContext, fault: impl FnOnce()) {
+    assert!(ctx.put("t", 0, "before", 3 * BLOCK as u64, 0).await);
+    let upload = put(ctx, 0, "during", 20 * BLOCK, None, Duration::from_millis(100));
     let recovery = async {
         sleep(Duration::from_secs(1)).await;
         fault();
         let start = Instant::now();
-        while !site.put("t", 0, "after", 3 * BLOCK as u64, 0).await && start.elapsed() < MAX_RECOVERY_TIME {
+        while !ctx.put("t", 0, "after", 3 * BLOCK as u64, 0).await && start.elapsed() < MAX_RECOVERY_TIME {
             sleep(Duration::from_millis(500)).await;
         }
         assert!(start.elapsed() < MAX_RECOVERY_TIME, "{:?}", start.elapsed());
@@ -48,39 +48,39 @@ async fn recovers_from(site: &Site, fault: impl FnOnce()) {
     // The interrupted upload may fail.
     let (_, ()) = tokio::join!(biased; upload, recovery);
     for key in ["before", "after"] {
-        site.get("t", 0, key, None).await.unwrap();
+        ctx.get("t", 0, key, None).await.unwrap();
     }
-    assert!(site.violations.lock().is_empty());
+    assert!(ctx.violations.lock().is_empty());
 }
 
 #[test]
 fn another_bridge_takes_over_from_one_that_dies() {
     for (inbound, resets) in [(Inbound::Dropped, false), (Inbound::Dropped, true), (Inbound::Refused, false)]
     {
-        behind_nat(inbound, &[0, 1], |site| async move {
-            let bridge = site.world.bridges_of(gateway(&site))[0];
-            recovers_from(&site, || site.world.crash(bridge, resets, 0)).await;
-            assert!(!site.world.bridges_of(gateway(&site)).contains(&bridge));
+        behind_nat(inbound, &[0, 1], |ctx| async move {
+            let bridge = ctx.world.bridges_of(gateway(&ctx))[0];
+            recovers_from(&ctx, || ctx.world.crash(bridge, resets, 0)).await;
+            assert!(!ctx.world.bridges_of(gateway(&ctx)).contains(&bridge));
         });
     }
 }
 
 #[test]
 fn connections_return_when_the_only_bridge_restarts() {
-    behind_nat(Inbound::Dropped, &[1], |site| async move {
+    behind_nat(Inbound::Dropped, &[1], |ctx| async move {
         let restart = || {
-            site.world.crash(3, false, 0);
-            site.world.start(3);
+            ctx.world.crash(3, false, 0);
+            ctx.world.start(3);
         };
-        recovers_from(&site, restart).await;
+        recovers_from(&ctx, restart).await;
     });
 }
 
 #[test]
 fn connections_return_when_all_mappings_vanish() {
-    behind_nat(Inbound::Dropped, &[1], |site| async move {
-        let world = &site.world;
-        recovers_from(&site, || world.hosts().for_each(|host| world.network.drop_mappings(host, 3))).await;
+    behind_nat(Inbound::Dropped, &[1], |ctx| async move {
+        let world = &ctx.world;
+        recovers_from(&ctx, || world.hosts().for_each(|host| world.network.drop_mappings(host, 3))).await;
     });
 }
 
@@ -88,8 +88,8 @@ fn connections_return_when_all_mappings_vanish() {
 fn a_node_and_its_clone_do_not_displace_each_other_at_a_bridge_in_a_busy_loop() {
     const BRIDGE: HostId = 3;
     const CLONE_LIFETIME: Duration = Duration::from_secs(30);
-    behind_nat(Inbound::Dropped, &[1], |site| async move {
-        let world = &site.world;
+    behind_nat(Inbound::Dropped, &[1], |ctx| async move {
+        let world = &ctx.world;
         // Without latency, a busy loop would stop simulated time instead of failing the test.
         world.network.set_extra_delay(BRIDGE, 1, Duration::from_millis(5));
         let writes = || world.network.sent_by(BRIDGE).0;

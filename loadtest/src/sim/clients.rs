@@ -62,7 +62,7 @@ pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send
 
 /// The handle through which simulated clients send requests and record their results. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Site {
+pub(super) struct SimContext {
     pub(super) world: World,
     pub(super) history: Arc<History>,
     pub(super) journal: Journal,
@@ -73,7 +73,7 @@ pub(super) struct Site {
     class: Option<StorageClass>,
 }
 
-impl Site {
+impl SimContext {
     pub(super) fn new(world: World) -> Self {
         let (history, journal) = (Arc::new(History::new()), Journal::new(world.clone()));
         Self { world, history, journal, violations: Arc::default(), counts: Arc::default(), class: None }
@@ -181,7 +181,7 @@ impl Site {
         if let Err(Failure::Domain(error @ (DomainError::NoSuchBucket { .. } | DomainError::Internal(_)))) =
             result
         {
-            self.world.fault(format!("{operation} returned {error}"));
+            self.world.fail_run(format!("{operation} returned {error}"));
         }
         if matches!(result, Err(Failure::Domain(DomainError::SpoolFull { .. }))) {
             self.tally("shares: spool refusals");

@@ -3,7 +3,7 @@
 //! No command may destroy data that is still readable, so all other checks of a run apply unchanged.
 
 use super::admin::{AdminClient, AdminFailure};
-use super::clients::Site;
+use super::clients::SimContext;
 use super::faults::draw::any;
 use super::inspect;
 use super::world::World;
@@ -45,8 +45,8 @@ impl Command {
         }
     }
 
-    pub(super) async fn run(self, site: &Site, gateway: usize) -> Result<(), AdminFailure> {
-        let world = &site.world;
+    pub(super) async fn run(self, ctx: &SimContext, gateway: usize) -> Result<(), AdminFailure> {
+        let world = &ctx.world;
         let (endpoint, body) = match self {
             Self::Repair(repair) => (Endpoint::LaunchRepairOperation, json!({ "repairType": repair })),
             Self::RetryBlocks => (Endpoint::RetryBlockResync, json!({ "all": true })),
@@ -63,7 +63,7 @@ impl Command {
             }
         };
         let result = AdminClient { world, gateway }.post(endpoint, body).await;
-        site.tally(&format!(
+        ctx.tally(&format!(
             "operator: {} {}",
             endpoint.name(),
             if result.is_ok() { "done" } else { "refused" }
@@ -78,8 +78,8 @@ fn any_block(world: &World, random: &mut StdRng) -> Option<Hash> {
     inspect::index(&*node.rows.engine.snapshot()).ok()?.into_keys().choose(random)
 }
 
-pub(super) async fn run(site: Site, until: Duration) {
-    let (world, random) = (&site.world, &mut site.world.rng("commands"));
+pub(super) async fn run(ctx: SimContext, until: Duration) {
+    let (world, random) = (&ctx.world, &mut ctx.world.rng("commands"));
     loop {
         tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_PAUSE_MS))).await;
         if world.log.now() >= until {
@@ -87,7 +87,7 @@ pub(super) async fn run(site: Site, until: Duration) {
         }
         if let Some(command) = Command::draw(world, random) {
             // The result is ignored: refusing the command is often correct, and the refusal is logged.
-            let _ = command.run(&site, random.random_range(0..world.knobs.gateways.len())).await;
+            let _ = command.run(&ctx, random.random_range(0..world.knobs.gateways.len())).await;
         }
     }
 }

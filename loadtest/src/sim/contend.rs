@@ -5,7 +5,7 @@
 //! plain reads, so they often act on stale state. Each key's history must be linearizable ([`linear`]). An append-only list must end up with every
 //! acknowledged number exactly once, and with no refused one.
 
-use super::clients::{BUCKET, CONTENDED, Failure, Site};
+use super::clients::{BUCKET, CONTENDED, Failure, SimContext};
 use super::feed::Intent;
 use super::knobs::rng;
 use super::log::FAULT;
@@ -81,32 +81,32 @@ impl CasHistory {
     }
 
     /// Reads every key through every gateway, after all requests have ended.
-    pub(super) async fn read_all(&self, site: &Site) {
+    pub(super) async fn read_all(&self, ctx: &SimContext) {
         let keys: Vec<String> = self.calls.lock().keys().cloned().collect();
-        for gateway in 0..site.world.knobs.gateways.len() {
+        for gateway in 0..ctx.world.knobs.gateways.len() {
             for key in &keys {
-                let start = site.world.log.now();
-                let found = match read_current(site, "t", gateway, key).await {
+                let start = ctx.world.log.now();
+                let found = match read_current(ctx, "t", gateway, key).await {
                     Ok(found) => found,
                     Err(failure) => {
                         let what = format!(
                             "gateway {gateway} cannot read [{key}] on a quiescent cluster: {failure}"
                         );
-                        site.world.fault(what);
+                        ctx.world.fail_run(what);
                         continue;
                     }
                 };
                 let observed = Observation::Exactly(found.as_ref().and_then(SeenObject::value));
-                let (end, ended) = (site.world.log.now(), Ended::Failed(observed));
+                let (end, ended) = (ctx.world.log.now(), Ended::Failed(observed));
                 self.record(key, Call { when: Predicate::Never, new: None, start, end, ended });
                 if let Some(found) = found.filter(|_| kind_of(key) == Kind::List) {
-                    self.check_list(site, key, &found.list);
+                    self.check_list(ctx, key, &found.list);
                 }
             }
         }
     }
 
-    fn check_list(&self, site: &Site, key: &str, list: &[u64]) {
+    fn check_list(&self, ctx: &SimContext, key: &str, list: &[u64]) {
         let calls = self.calls.lock().get(key).cloned().unwrap_or_default();
         let occurrences = |n: u64| list.iter().filter(|m| **m == n).count();
         for (n, ended) in calls.iter().filter_map(|call| call.new.map(|n| (n, call.ended))) {
@@ -117,7 +117,7 @@ impl CasHistory {
             };
             if !is_correct {
                 let what = format!("{n} stands in the list {} times, though {ended:?}", occurrences(n));
-                site.record_violation(key, what);
+                ctx.record_violation(key, what);
             }
         }
     }
@@ -132,7 +132,7 @@ impl CasHistory {
                     world.log.event("t", format!("[{key}] VIOLATION: {violation}"));
                     violations.push(violation);
                 }
-                Err(undecided) => world.fault(undecided),
+                Err(undecided) => world.fail_run(undecided),
             }
         }
         violations
@@ -174,13 +174,13 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
 
 /// Reads the object with a plain read, which may be stale.
 async fn read_current(
-    site: &Site,
+    ctx: &SimContext,
     actor: &str,
     gateway: usize,
     key: &str,
 ) -> Result<Option<SeenObject>, Failure> {
     let name = key.to_owned();
-    let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
+    let read = ctx.call_on_bucket(gateway, move |gateway, bucket| async move {
         let object = gateway.objects.open(&bucket, &name, None).await?;
         let etag = object.head.version.etag.clone();
         let mut stream = object.read(0..u64::MAX);
@@ -191,7 +191,7 @@ async fn read_current(
         Ok((etag, bytes))
     });
     let read = read.await;
-    site.count("read", &read);
+    ctx.count("read", &read);
     let (etag, bytes) = match read {
         Ok(read) => read,
         Err(Failure::Domain(DomainError::NoSuchKey { .. })) => return Ok(None),
@@ -200,12 +200,10 @@ async fn read_current(
     let text = String::from_utf8_lossy(&bytes);
     let list: Option<Vec<u64>> = text.split_whitespace().map(|number| number.parse().ok()).collect();
     let Some(list) = list.filter(|list| !list.is_empty()) else {
-        site.record_violation(key, "the content matches no write".into());
+        ctx.record_violation(key, "the content matches no write".into());
         return Err(Failure::Lost);
     };
-    site.world
-        .log
-        .event(actor, format!("read [{key}] returned {}", list.last().copied().unwrap_or_default()));
+    ctx.world.log.event(actor, format!("read [{key}] returned {}", list.last().copied().unwrap_or_default()));
     Ok(Some(SeenObject { etag, list }))
 }
 
@@ -222,7 +220,7 @@ pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
 
 /// Runs and records a write. Returns the new object if one was written.
 async fn write(
-    site: &Site,
+    ctx: &SimContext,
     cas_history: &CasHistory,
     (actor, gateway): (&str, usize),
     random: &mut StdRng,
@@ -230,11 +228,11 @@ async fn write(
 ) -> Option<SeenObject> {
     let Write { key, when, condition, list } = write;
     let new = list.as_ref().and_then(|list| list.last().copied());
-    let log = &site.world.log;
-    let domain = &site.world.knobs.domain;
+    let log = &ctx.world.log;
+    let domain = &ctx.world.knobs.domain;
     // The object is inline, at the inline limit, or several blocks long.
     let max_len =
-        if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
+        if random.random_bool(0.1) { 3 * ctx.world.knobs.size_unit() as usize } else { domain.inline_max };
     let upper_bound = if random.random_bool(0.3) { max_len } else { 10 };
     let len = random.random_range(0..=upper_bound);
     // A slow upload widens the race window between the precondition check and the commit.
@@ -247,8 +245,8 @@ async fn write(
     let name = key.clone();
     let intent =
         text.as_ref().map_or(Intent::Delete, |text| Intent::Create(ChangeKind::Put, text.len() as u64));
-    let ticket = site.journal.begin(&key, intent);
-    let result = site.call(gateway, move |daemon| {
+    let ticket = ctx.journal.begin(&key, intent);
+    let result = ctx.call(gateway, move |daemon| {
         ticket.tag(async move {
             let bucket = daemon.gateway.control.resolve(BUCKET).await?;
             let Some(text) = text else {
@@ -267,14 +265,14 @@ async fn write(
             daemon.gateway.objects.put_if(put, condition, check_first, body).await.map(Either::Left)
         })
     });
-    let (result, end) = (site.journal.record(ticket, result).await, log.now());
+    let (result, end) = (ctx.journal.record(ticket, result).await, log.now());
     let operation = match (when, &list) {
         (Predicate::Always, Some(_)) => "plain put",
         (Predicate::Always, None) => "plain delete",
         (_, Some(_)) => "conditional put",
         (_, None) => "conditional delete",
     };
-    site.count(operation, &result);
+    ctx.count(operation, &result);
     let ended = ended(&result);
     let result_text = match &result {
         Ok(_) => "done".to_owned(),
@@ -361,15 +359,14 @@ pub(super) async fn restarts(world: World, until: Duration) {
 }
 
 /// Runs one client until the time `until`.
-pub(super) async fn run(site: Site, cas_history: CasHistory, client: usize, until: Duration) {
+pub(super) async fn run(ctx: SimContext, cas_history: CasHistory, client: usize, until: Duration) {
     let actor = format!("x{client}");
-    let mut random =
-        rng(site.world.seed(), &format!("contender {client} {}", site.world.log.now().as_secs()));
+    let mut random = rng(ctx.world.seed(), &format!("contender {client} {}", ctx.world.log.now().as_secs()));
     let random = &mut random;
-    let (keys, gateways) = (keys(), site.world.knobs.gateways.len());
-    let think_time = site.world.knobs.think_time.as_micros() as u64 / 2;
+    let (keys, gateways) = (keys(), ctx.world.knobs.gateways.len());
+    let think_time = ctx.world.knobs.think_time.as_micros() as u64 / 2;
     let mut own_writes: BTreeMap<String, SeenObject> = BTreeMap::new();
-    while site.world.log.now() < until {
+    while ctx.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
         let key = &keys[random.random_range(0..keys.len())];
         let gateway =
@@ -379,13 +376,13 @@ pub(super) async fn run(site: Site, cas_history: CasHistory, client: usize, unti
             Some(known) => Some(known),
             // Skip the read, and assume that the object is absent.
             None if kind_of(key) != Kind::List && random.random_bool(0.3) => None,
-            None => match read_current(&site, &actor, gateway, key).await {
+            None => match read_current(&ctx, &actor, gateway, key).await {
                 Ok(known) => known,
                 Err(_) => continue,
             },
         };
         let next = draw(&cas_history, random, key, known.as_ref());
-        if let Some(known) = write(&site, &cas_history, (&actor, gateway), random, next).await {
+        if let Some(known) = write(&ctx, &cas_history, (&actor, gateway), random, next).await {
             own_writes.insert(key.clone(), known);
         }
     }

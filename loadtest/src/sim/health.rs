@@ -6,7 +6,7 @@
 //!
 //! The check runs last and has its own random stream, so it does not affect the earlier part of a run.
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::log::FAULT;
 use super::net::HostId;
 use hayloft_gateway::admin::health::{Facts, Monitor, assess};
@@ -34,9 +34,9 @@ struct Trial {
 }
 
 /// Runs one trial on a quiescent cluster, and leaves a zone down.
-pub(super) async fn check(site: &Site) {
-    let world = &site.world;
-    let Some(daemon) = world.running_gateway(0).filter(|_| world.faults().is_empty()) else { return };
+pub(super) async fn check(ctx: &SimContext) {
+    let world = &ctx.world;
+    let Some(daemon) = world.running_gateway(0).filter(|_| world.violations().is_empty()) else { return };
     let layout = daemon.membership.cluster().layout();
     let members: Vec<HostId> =
         world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
@@ -52,12 +52,12 @@ pub(super) async fn check(site: &Site) {
     let loses_metadata = any(&other_zones).filter(|_| is_intact && random.random_bool(0.5));
     let gateway = random.random_range(0..world.knobs.gateways.len());
     let failed =
-        run(site, &Trial { gateway, loses_metadata, zone, wait: STATUS_TIMEOUT, tamper: |_| {} }).await;
+        run(ctx, &Trial { gateway, loses_metadata, zone, wait: STATUS_TIMEOUT, tamper: |_| {} }).await;
     let outcome = if failed.is_some() { "zone lost" } else { "no zone tolerance reported" };
     let after = if loses_metadata.is_some() { " after lost metadata" } else { "" };
-    site.tally(&format!("health: {outcome}{after}"));
+    ctx.tally(&format!("health: {outcome}{after}"));
     for request in failed.unwrap_or_default() {
-        world.fault(format!(
+        world.fail_run(format!(
             "the status reported that a zone can fail, but after losing the zone of {}: {request}",
             world.name(victim)
         ));
@@ -76,8 +76,8 @@ fn reports_zone_tolerance(health: &ClusterHealth, has_nat: bool) -> bool {
 }
 
 /// Runs a trial. Returns the requests that failed after the zone was stopped, or `None` if the status never reported zone tolerance.
-async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
-    let (world, gateway) = (&site.world, trial.gateway);
+async fn run(ctx: &SimContext, trial: &Trial) -> Option<Vec<String>> {
+    let (world, gateway) = (&ctx.world, trial.gateway);
     let daemon = world.running_gateway(gateway)?;
     let has_nat = !world.knobs.nat.closed.is_empty();
     let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
@@ -90,7 +90,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let deadline = world.log.now() + trial.wait;
     loop {
         let polled = monitor.clone();
-        let poll = site.call(gateway, |_| async move {
+        let poll = ctx.call(gateway, |_| async move {
             polled.poll_nodes().await;
             Ok::<_, DomainError>(polled.facts())
         });
@@ -118,13 +118,13 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         tokio::time::sleep(REROUTE_TIME).await;
     }
     let mut failed = Vec::new();
-    if !site.put("t", gateway, "probe/zone", 2 * world.knobs.size_unit(), 0).await {
+    if !ctx.put("t", gateway, "probe/zone", 2 * world.knobs.size_unit(), 0).await {
         failed.push("a put failed".to_owned());
     }
-    for key in site.keys().iter().map(String::as_str).chain(["probe/zone"]) {
-        failed.extend(site.get("t", gateway, key, None).await.err().map(|e| format!("get [{key}]: {e}")));
+    for key in ctx.keys().iter().map(String::as_str).chain(["probe/zone"]) {
+        failed.extend(ctx.get("t", gateway, key, None).await.err().map(|e| format!("get [{key}]: {e}")));
     }
-    failed.extend(site.list("t", gateway, 1000).await.err().map(|e| format!("list: {e}")));
+    failed.extend(ctx.list("t", gateway, 1000).await.err().map(|e| format!("list: {e}")));
     Some(failed)
 }
 
@@ -141,12 +141,12 @@ mod tests {
             knobs.workers.tombstone_settle = Duration::from_mins(1);
             knobs.victims = None;
         };
-        QuietCluster::with(slow_refill).run(|site| async move {
-            for key in site.keys() {
-                assert!(site.put("t", 0, &key, 100_000, 0).await);
+        QuietCluster::with(slow_refill).run(|ctx| async move {
+            for key in ctx.keys() {
+                assert!(ctx.put("t", 0, &key, 100_000, 0).await);
             }
             let (zone, wait) = (vec![1], Duration::from_hours(1));
-            run(&site, &Trial { gateway: 0, loses_metadata: Some(0), zone, wait, tamper }).await
+            run(&ctx, &Trial { gateway: 0, loses_metadata: Some(0), zone, wait, tamper }).await
         })
     }
 
@@ -165,12 +165,12 @@ mod tests {
                 knobs.add_bridge(2, 0);
             }
         };
-        QuietCluster::with(change).run(|site| async move {
-            for key in site.keys() {
-                assert!(site.put("t", 0, &key, 100, 0).await);
+        QuietCluster::with(change).run(|ctx| async move {
+            for key in ctx.keys() {
+                assert!(ctx.put("t", 0, &key, 100, 0).await);
             }
             run(
-                &site,
+                &ctx,
                 &Trial {
                     gateway: 0,
                     loses_metadata: None,

@@ -1,7 +1,7 @@
 //! Tests that an idle cluster lets its disks spin down, and exchanges few messages between sites.
 
 use super::bridged::behind_nat;
-use super::clients::Site;
+use super::clients::SimContext;
 use super::feed::Consumers;
 use super::knobs::{FeedKnobs, Knobs, Trimming};
 use super::net::Inbound;
@@ -42,11 +42,11 @@ async fn assert_idle(world: &World) {
 #[test]
 fn an_idle_cluster_writes_nothing() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    QuietCluster::with(defaults).run(|site| async move {
+    QuietCluster::with(defaults).run(|ctx| async move {
         for (n, len) in [100, BLOCK, 5 * BLOCK].into_iter().enumerate() {
-            put(&site, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
+            put(&ctx, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
         }
-        assert_idle(&site.world).await;
+        assert_idle(&ctx.world).await;
     });
 }
 
@@ -60,13 +60,13 @@ fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
             ..Settings::default()
         };
     };
-    QuietCluster::with(with_points).run(|site| async move {
+    QuietCluster::with(with_points).run(|ctx| async move {
         for key in ["first", "second"] {
-            put(&site, 0, key, 2 * BLOCK, None, Duration::ZERO).await.unwrap();
+            put(&ctx, 0, key, 2 * BLOCK, None, Duration::ZERO).await.unwrap();
             tokio::time::sleep(2 * MINUTE).await;
         }
-        assert_idle(&site.world).await;
-        assert_eq!(site.world.background(0).unwrap().recovery.status().points.len(), 1);
+        assert_idle(&ctx.world).await;
+        assert_eq!(ctx.world.background(0).unwrap().recovery.status().points.len(), 1);
     });
 }
 
@@ -74,7 +74,7 @@ fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
 #[test]
 fn an_idle_feed_causes_no_writes() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    QuietCluster::with(defaults).run(|site| async move {
+    QuietCluster::with(defaults).run(|ctx| async move {
         let feed = FeedKnobs {
             readers: 1,
             trimming: Trimming::Beyond(2),
@@ -82,21 +82,21 @@ fn an_idle_feed_causes_no_writes() {
             has_replication: true,
             ..FeedKnobs::default()
         };
-        let consumers = Consumers::start_with(&site, feed).await.unwrap();
+        let consumers = Consumers::start_with(&ctx, feed).await.unwrap();
         for n in 0..3 {
-            assert!(site.put("t", 0, &format!("key{n}"), 100, 0).await);
+            assert!(ctx.put("t", 0, &format!("key{n}"), 100, 0).await);
         }
-        assert_idle(&site.world).await;
+        assert_idle(&ctx.world).await;
         assert_eq!(consumers.received_events(), 3);
-        let counts = site.counts.lock().clone();
+        let counts = ctx.counts.lock().clone();
         assert!(counts["webhook: event"] >= 3 && counts["replication: put"] >= 3, "{counts:?}");
     });
 }
 
 #[test]
 fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters() {
-    behind_nat(Inbound::Dropped, &[0, 1], |site| async move {
-        let world = &site.world;
+    behind_nat(Inbound::Dropped, &[0, 1], |ctx| async move {
+        let world = &ctx.world;
         let state = || -> Vec<_> {
             world.hosts().map(|host| (world.roster_disk(host).saves(), world.bridges_of(host))).collect()
         };
@@ -106,13 +106,13 @@ fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters(
             tokio::time::sleep(MINUTE).await;
             assert_eq!(state(), before);
         }
-        put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
+        put(&ctx, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
     });
 }
 
 /// Starts the periodic jobs that a gateway's daemon runs in addition to those of the simulated gateway.
-fn start_jobs(site: &Site) -> Arc<Monitor> {
-    let daemon = site.world.running_gateway(0).unwrap();
+fn start_jobs(ctx: &SimContext) -> Arc<Monitor> {
+    let daemon = ctx.world.running_gateway(0).unwrap();
     let env = &daemon.env;
     env.spawn("announce", Announcer::new(env.clone(), daemon.membership.clone(), None, String::new()).run());
     worker::start(&daemon.gateway, Migration::new(""));
@@ -154,19 +154,19 @@ async fn calls_of_first_zone(world: &World, period: Duration) -> BTreeMap<String
 #[test]
 fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
-    QuietCluster::with(defaults).run(|site| async move {
-        start_jobs(&site);
-        put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
+    QuietCluster::with(defaults).run(|ctx| async move {
+        start_jobs(&ctx);
+        put(&ctx, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
         tokio::time::sleep(MINUTE).await;
-        let calls = calls_of_first_zone(&site.world, 30 * MINUTE).await;
+        let calls = calls_of_first_zone(&ctx.world, 30 * MINUTE).await;
         assert!(calls["Exchange"] <= 30 * 10 && calls.values().sum::<u64>() <= 30 * 40, "{calls:?}");
     });
 }
 
 #[test]
 fn an_idle_cluster_detects_updates_and_failures_within_seconds() {
-    QuietCluster::new().run(|site| async move {
-        let (world, monitor) = (&site.world, start_jobs(&site));
+    QuietCluster::new().run(|ctx| async move {
+        let (world, monitor) = (&ctx.world, start_jobs(&ctx));
         let members: Vec<_> = world.hosts().filter_map(|host| world.membership(host)).collect();
         tokio::time::sleep(5 * MINUTE).await;
         let mut staged = members[2].staged();

@@ -121,7 +121,7 @@ impl Items {
         let took = self.now().saturating_sub(start).saturating_sub(poll_timeout);
         liveness::check_request(&self.world, gateway, operation, 0, took, error);
         if let Some(error @ DomainError::Internal(_)) = error {
-            self.world.fault(format!("{operation} returned {error}"));
+            self.world.fail_run(format!("{operation} returned {error}"));
         }
         let kind = match &result {
             Ok(_) => "ok".to_owned(),
@@ -207,7 +207,7 @@ impl Items {
         };
         let item = self.request("k2v read", gateway, Duration::ZERO, work).await?.pop().flatten();
         if let Some(twice) = item.as_ref().and_then(written_twice) {
-            self.world.fault(format!("[{}] holds {twice:?} twice", name(partition_key, sort_key)));
+            self.world.fail_run(format!("[{}] holds {twice:?} twice", name(partition_key, sort_key)));
         }
         self.record_read(actor, "read", name(partition_key, sort_key), values_of(item.as_ref()), start);
         remember_token(known, partition_key, sort_key, item.as_ref());
@@ -442,7 +442,7 @@ impl Follower {
                 return self
                     .items
                     .world
-                    .fault(format!("{} keeps receiving updates on a quiescent cluster", self.actor));
+                    .fail_run(format!("{} keeps receiving updates on a quiescent cluster", self.actor));
             }
         }
         let violations = {
@@ -454,7 +454,7 @@ impl Follower {
             missed(&writes, &received, start)
         };
         for (key, what) in violations {
-            self.items.world.fault(format!("{} [{key}] {what}", self.actor));
+            self.items.world.fail_run(format!("{} [{key}] {what}", self.actor));
         }
     }
 }
@@ -463,7 +463,7 @@ impl Follower {
 pub(super) async fn check_quiescent(items: &Items) {
     let world = &items.world;
     let fault = |gateway: usize, what: String| {
-        world.fault(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"));
+        world.fail_run(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"));
     };
     for gateway in 0..world.knobs.gateways.len() {
         let mut known = SeenTokens::new();

@@ -1,7 +1,7 @@
 //! The versioning workload: many clients concurrently put and delete a few keys, and delete, hold and update single versions. [`check::versions`]
 //! checks the responses. At the end every version is read, and each must be explained by a client's write.
 
-use super::clients::{CONTENDED, Failure, Site};
+use super::clients::{CONTENDED, Failure, SimContext};
 use super::content::{ContentSpec, body, read};
 use super::faults::draw::any;
 use super::feed::{Intent, Response};
@@ -83,7 +83,7 @@ fn update_ids_of(metadata: &ObjectMetadata) -> Vec<u64> {
 /// The client, gateway and key of an operation.
 #[derive(Clone, Copy)]
 struct Actor<'a> {
-    site: &'a Site,
+    ctx: &'a SimContext,
     records: &'a VersionLog,
     actor: &'a str,
     gateway: usize,
@@ -100,11 +100,10 @@ impl Actor<'_> {
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>, String) -> Work<T> + Send + 'static,
         op: impl FnOnce(&Result<T, Failure>) -> Option<VersionOp>,
     ) -> Result<T, Failure> {
-        let (log, start, key) = (&self.site.world.log, self.site.world.log.now(), self.key.to_owned());
-        let result =
-            self.site.call_on_bucket(self.gateway, move |gateway, bucket| work(gateway, bucket, key));
+        let (log, start, key) = (&self.ctx.world.log, self.ctx.world.log.now(), self.key.to_owned());
+        let result = self.ctx.call_on_bucket(self.gateway, move |gateway, bucket| work(gateway, bucket, key));
         let result = result.await;
-        self.site.count(operation, &result);
+        self.ctx.count(operation, &result);
         let (outcome, op) = (outcome(&result), op(&result));
         let error_text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         log.event(
@@ -130,9 +129,9 @@ impl Actor<'_> {
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>, String) -> Work<T> + Send + 'static,
         op: impl FnOnce(&Result<T, Failure>) -> Option<VersionOp>,
     ) -> Result<T, Failure> {
-        let ticket = self.site.journal.begin(self.key, intent);
+        let ticket = self.ctx.journal.begin(self.key, intent);
         let tagged = move |gateway, bucket, key| ticket.tag(work(gateway, bucket, key));
-        self.site.journal.record(ticket, self.call(operation, tagged, op)).await
+        self.ctx.journal.record(ticket, self.call(operation, tagged, op)).await
     }
 
     fn update_history(&self, update: impl FnOnce(&mut KeyHistory)) {
@@ -140,7 +139,7 @@ impl Actor<'_> {
     }
 
     async fn put(&self, len: u64, condition: Option<Precondition>) {
-        let spec = ContentSpec::fresh(self.key, self.site.history.generation(), len);
+        let spec = ContentSpec::fresh(self.key, self.ctx.history.generation(), len);
         let generation = spec.generation;
         let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<PutDone> {
             Box::pin(async move {
@@ -157,7 +156,7 @@ impl Actor<'_> {
             key.puts.insert(generation, (outcome(&done), version(&done)));
         });
         if done.is_ok_and(|done| done.version == VersionName::Null) {
-            self.site.record_violation(self.key, "a put was answered without a version".into());
+            self.ctx.record_violation(self.key, "a put was answered without a version".into());
         }
     }
 
@@ -191,7 +190,7 @@ impl Actor<'_> {
 
     /// Deletes several versions by one request, as DeleteObjects does. Each has its own outcome.
     async fn remove_batch(&self, versions: BTreeSet<VersionId>) {
-        let (journal, wanted) = (&self.site.journal, versions.clone());
+        let (journal, wanted) = (&self.ctx.journal, versions.clone());
         let intents = versions.iter().map(|id| Intent::RemoveVersion(VersionName::Id(*id)));
         let tickets = journal.begin_batch(self.key, intents);
         let Some(request) = tickets.first().copied() else { return };
@@ -206,7 +205,7 @@ impl Actor<'_> {
                     Ok(gateway.objects.remove_many(&bucket, wanted.into_iter().map(deletion).collect()).await)
                 })
             };
-        let log = &self.site.world.log;
+        let log = &self.ctx.world.log;
         let start = log.now();
         let result = self.call("remove versions", remove, |_| None).await;
         for (n, version) in versions.into_iter().enumerate() {
@@ -275,7 +274,7 @@ impl Actor<'_> {
 
     /// Runs several concurrent writes of the key through different gateways, mostly on the same version. Then lists through all gateways.
     async fn race(&self, version: VersionId, len: u64, random: &mut StdRng) {
-        let gateways = self.site.world.knobs.gateways.len();
+        let gateways = self.ctx.world.knobs.gateways.len();
         let at = |n| Actor { gateway: (self.gateway + n) % gateways, ..*self };
         let operations = (0..random.random_range(2..=5)).map(|n| {
             let other =
@@ -332,14 +331,14 @@ impl Actor<'_> {
         };
         let metadata = object.head.metadata().clone();
         let Some(spec) = ContentSpec::of(&object.head) else {
-            self.site.record_violation(self.key, "a version has no content header".into());
+            self.ctx.record_violation(self.key, "a version has no content header".into());
             return Ok(None);
         };
         let content = spec.clone();
         let violation =
-            self.site.call(self.gateway, move |_| async move { read(object, &content, 0..u64::MAX).await });
+            self.ctx.call(self.gateway, move |_| async move { read(object, &content, 0..u64::MAX).await });
         if let Some(violation) = violation.await? {
-            self.site.record_violation(self.key, format!("{violation}; the version claims to be {spec:?}"));
+            self.ctx.record_violation(self.key, format!("{violation}; the version claims to be {spec:?}"));
         }
         Ok(Some(metadata))
     }
@@ -377,7 +376,7 @@ impl Actor<'_> {
     async fn check_quiescent(&self) {
         let fault = |what: &str, failure: Failure| {
             let (gateway, key) = (self.gateway, self.key);
-            self.site.world.fault(format!(
+            self.ctx.world.fail_run(format!(
                 "gateway {gateway}: {what} of [{key}] fails on a quiescent cluster: {failure}"
             ));
         };
@@ -405,7 +404,7 @@ impl Actor<'_> {
         let has_unknown_delete = known.events.iter().any(|event| is_lost_marker(&event));
         let unexplained = listed.iter().filter(|(id, is_marker)| *is_marker && !created.contains(id)).count();
         if unexplained > 0 && !has_unknown_delete {
-            self.site
+            self.ctx
                 .record_violation(self.key, format!("{unexplained} delete markers that nobody was told of"));
         }
         for (version, is_marker) in listed {
@@ -429,7 +428,7 @@ impl Actor<'_> {
             Some((Outcome::Acked, returned)) if *returned == Some(version) => {}
             put => {
                 let what = format!("version {version} holds #{generation:?}, whose put returned {put:?}");
-                self.site.record_violation(self.key, what);
+                self.ctx.record_violation(self.key, what);
             }
         }
         let update_ids = update_ids_of(metadata);
@@ -444,7 +443,7 @@ impl Actor<'_> {
                 let what = format!(
                     "update {number} occurs {occurrences} times in version {version}, but its outcome was {outcome:?}"
                 );
-                self.site.record_violation(self.key, what);
+                self.ctx.record_violation(self.key, what);
             }
         }
     }
@@ -467,33 +466,33 @@ impl VersionLog {
     }
 
     /// Reads everything after all requests have ended, and checks the history so far.
-    pub(super) async fn check_quiescent(&self, site: &Site) {
-        for key in keys().filter(|_| site.world.knobs.version_clients > 0) {
-            for gateway in 0..site.world.knobs.gateways.len() {
-                Actor { site, records: self, actor: "t", gateway, key: &key }.check_quiescent().await;
+    pub(super) async fn check_quiescent(&self, ctx: &SimContext) {
+        for key in keys().filter(|_| ctx.world.knobs.version_clients > 0) {
+            for gateway in 0..ctx.world.knobs.gateways.len() {
+                Actor { ctx, records: self, actor: "t", gateway, key: &key }.check_quiescent().await;
             }
             let events = self.keys.lock().get(&key).map(|key| key.events.clone()).unwrap_or_default();
             for violation in versions(&events) {
-                site.record_violation(&key, violation);
+                ctx.record_violation(&key, violation);
             }
         }
     }
 }
 
 /// Runs one client until the time `until`.
-pub(super) async fn run(site: Site, records: VersionLog, client: usize, until: Duration) {
+pub(super) async fn run(ctx: SimContext, records: VersionLog, client: usize, until: Duration) {
     let actor = format!("k{client}");
-    let now = site.world.log.now().as_secs();
-    let random = &mut rng(site.world.seed(), &format!("keeper {client} {now}"));
-    let (keys, gateways): (Vec<String>, _) = (keys().collect(), site.world.knobs.gateways.len());
-    let think_time = site.world.knobs.think_time.as_micros() as u64 / 2;
-    let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
-    while site.world.log.now() < until {
+    let now = ctx.world.log.now().as_secs();
+    let random = &mut rng(ctx.world.seed(), &format!("keeper {client} {now}"));
+    let (keys, gateways): (Vec<String>, _) = (keys().collect(), ctx.world.knobs.gateways.len());
+    let think_time = ctx.world.knobs.think_time.as_micros() as u64 / 2;
+    let (block, inline) = (ctx.world.knobs.size_unit(), ctx.world.knobs.domain.inline_max as u64);
+    while ctx.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
         let key = &keys[random.random_range(0..keys.len())];
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
-        let client_actor = Actor { site: &site, records: &records, actor: &actor, gateway, key };
+        let client_actor = Actor { ctx: &ctx, records: &records, actor: &actor, gateway, key };
         let version = records.draw(key, random);
         match (random.random_range(0..100), version) {
             (0..35, _) | (_, None) => {

@@ -28,23 +28,23 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
         (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
         knobs.domain.block_relay = BlockRelay::Never;
     };
-    QuietCluster::with(change).run(|site| async move {
-        let world = &site.world;
+    QuietCluster::with(change).run(|ctx| async move {
+        let world = &ctx.world;
         // Search for the key with a leading space, which occurs only in the object's metadata.
         let staged =
             |key: &str| [1, 2].map(|host| is_staged(&[world.disk(host, 0)], format!(" {key}").as_bytes()));
         // Put twice, because a node stages rows only once it has a checkpoint, which the first put creates.
         for key in ["first", "prompt"] {
-            assert!(site.put("t", 0, key, 10_000, 0).await);
+            assert!(ctx.put("t", 0, key, 10_000, 0).await);
         }
         sleep(Duration::from_secs(1)).await;
         assert_eq!(staged("prompt"), [true; 2]);
         world.network.add_uplink(&world.tester, world.hosts().filter(|host| world.zone(*host) == 0), 10_000);
         let start = Instant::now();
-        assert!(site.put("t", 0, "photo", 240_000, 0).await, "{}", world.log.text());
+        assert!(ctx.put("t", 0, "photo", 240_000, 0).await, "{}", world.log.text());
         assert!(start.elapsed() > CALL_DEADLINE);
         assert_eq!(staged("photo"), [false; 2]);
-        site.get("t", 0, "photo", None).await.unwrap();
+        ctx.get("t", 0, "photo", None).await.unwrap();
     });
 }
 
@@ -69,15 +69,15 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
             (None, false, true, 1);
         knobs.workers.anti_entropy_interval = Duration::from_mins(1);
     };
-    QuietCluster::with(change).run(|site| async move {
-        let (world, ledger) = (&site.world, Ledger::new(1));
-        assert!(site.put("t", 0, "photo", 10_000, 0).await);
+    QuietCluster::with(change).run(|ctx| async move {
+        let (world, ledger) = (&ctx.world, Ledger::new(1));
+        assert!(ctx.put("t", 0, "photo", 10_000, 0).await);
         let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
         let row = only_row::<BlockRefRow>(world);
         let get = GetBlock { block: row.block };
         let ((), body) = cluster.call(world.id(0), &get, Body::empty(), CALL_DEADLINE).await.unwrap();
         let envelope = body.collect(DEFAULT_BLOCK_SIZE).await.unwrap();
-        assert!(site.delete("t", 0, "photo", false).await);
+        assert!(ctx.delete("t", 0, "photo", false).await);
         settle::converge(world, &ledger, world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
 
@@ -85,7 +85,7 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
         cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
         sleep(Duration::from_mins(3)).await;
         assert_eq!(stored(world).await, (3, 3));
-        assert_eq!(site.get("t", 0, "photo", None).await.unwrap(), State::Absent);
+        assert_eq!(ctx.get("t", 0, "photo", None).await.unwrap(), State::Absent);
         settle::converge(world, &ledger, world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
     });
@@ -94,21 +94,21 @@ fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again
 #[test]
 fn a_row_that_is_staged_after_its_tombstone_was_collected_stays_deleted() {
     let change = |knobs: &mut Knobs| (knobs.victims, knobs.versions, knobs.partition_bits) = (None, false, 1);
-    QuietCluster::with(change).run(|site| async move {
-        let world = &site.world;
-        assert!(site.put("t", 0, "photo", 10_000, 0).await);
+    QuietCluster::with(change).run(|ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.put("t", 0, "photo", 10_000, 0).await);
         sleep(Duration::from_secs(1)).await;
         let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
         let (reference, object) = (only_row::<BlockRefRow>(world), only_row::<ObjectRow>(world));
         let get = GetBlock { block: reference.block };
         let ((), body) = cluster.call(world.id(0), &get, Body::empty(), CALL_DEADLINE).await.unwrap();
         let envelope = body.collect(DEFAULT_BLOCK_SIZE).await.unwrap();
-        assert!(site.delete("t", 0, "photo", false).await);
+        assert!(ctx.delete("t", 0, "photo", false).await);
         settle::converge(world, &Ledger::new(1), world.log.now()).await;
         assert_eq!(stored(world).await, (0, 0));
 
         // A node stages rows only once it has a checkpoint.
-        assert!(site.put("t", 0, "other", 9_000, 0).await);
+        assert!(ctx.put("t", 0, "other", 9_000, 0).await);
         let write = WriteRows::new(WriteMode::Put, vec![row_bytes(&object)]);
         let late = PutBlock { write: Some(write), ..PutBlock::new(reference.block, row_bytes(&reference)) };
         cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
@@ -118,6 +118,6 @@ fn a_row_that_is_staged_after_its_tombstone_was_collected_stays_deleted() {
         world.crash(1, true, 0);
         world.start(1);
         sleep(Duration::from_mins(1)).await;
-        assert_eq!(site.get("t", 0, "photo", None).await.unwrap(), State::Absent);
+        assert_eq!(ctx.get("t", 0, "photo", None).await.unwrap(), State::Absent);
     });
 }

@@ -63,11 +63,11 @@ pub(super) fn check_request(
             && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))
     });
     if let Some(error) = failed {
-        world.fault(format!(
+        world.fail_run(format!(
             "{operation} through gateway {gateway} failed though a quorum is healthy: {error}"
         ));
     } else if took > bound {
-        world.fault(format!(
+        world.fail_run(format!(
             "{operation} through gateway {gateway} took {took:.1?} though a quorum is healthy (bound {bound:?})"
         ));
     }

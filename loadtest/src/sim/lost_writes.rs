@@ -1,7 +1,7 @@
 //! Scripted scenarios for two planted bugs that lose an acknowledged write, and that few seeds find.
 
 use super::admin::AdminClient;
-use super::clients::{BUCKET, Site};
+use super::clients::{BUCKET, SimContext};
 use super::knobs::Knobs;
 use super::options::Bug;
 use super::quiet::{BLOCK, MINUTE, QuietCluster};
@@ -19,7 +19,11 @@ use tokio::time::sleep;
 
 const KEY: &str = "key";
 
-fn with_nodes<T, F: Future<Output = T>>(bug: Option<Bug>, nodes: usize, test: impl FnOnce(Site) -> F) -> T {
+fn with_nodes<T, F: Future<Output = T>>(
+    bug: Option<Bug>,
+    nodes: usize,
+    test: impl FnOnce(SimContext) -> F,
+) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.partition_bits) = (None, false, 1);
         knobs.domain.index_shards = 1;
@@ -31,11 +35,11 @@ fn with_nodes<T, F: Future<Output = T>>(bug: Option<Bug>, nodes: usize, test: im
 }
 
 fn survives_a_power_cut(bug: Option<Bug>, len: u64) -> bool {
-    with_nodes(bug, 3, |site| async move {
-        let world = &site.world;
+    with_nodes(bug, 3, |ctx| async move {
+        let world = &ctx.world;
         let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
-        assert!(site.put("t", 0, KEY, len, 0).await);
+        assert!(ctx.put("t", 0, KEY, len, 0).await);
         for host in world.storage_hosts() {
             world.disk(host, 0).lose_power();
             world.crash(host, true, 0);
@@ -44,7 +48,7 @@ fn survives_a_power_cut(bug: Option<Bug>, len: u64) -> bool {
         sleep(MINUTE).await;
         match gateway.objects.head(&bucket, KEY, None).await {
             Err(DomainError::NoSuchKey { .. }) => false,
-            head => head.unwrap().version.size == len && site.get("t", 0, KEY, None).await.is_ok(),
+            head => head.unwrap().version.size == len && ctx.get("t", 0, KEY, None).await.is_ok(),
         }
     })
 }
@@ -60,10 +64,10 @@ fn without_syncs_a_power_cut_loses_acknowledged_objects() {
 /// Raises the replication factor from three to five. Then sends a deletion with the old epoch to two nodes, and returns how many acknowledge it. Two
 /// nodes were a write quorum in the old layout, but a read quorum of the new layout can miss both.
 fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
-    with_nodes(bug, 5, |site| async move {
-        let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());
+    with_nodes(bug, 5, |ctx| async move {
+        let (world, daemon) = (&ctx.world, ctx.world.running_gateway(0).unwrap());
         let (admin, cluster) = (AdminClient { world, gateway: 0 }, daemon.membership.cluster());
-        assert!(site.put("t", 0, KEY, 100, 0).await);
+        assert!(ctx.put("t", 0, KEY, 100, 0).await);
         let old_epoch = cluster.layout().epoch;
         let roles = [3, 4].map(|host| {
             json!({ "id": world.id(host), "zone": format!("z{}", world.zone(host)), "capacity": 1_u64 << 40, "tags": [] })
@@ -85,7 +89,7 @@ fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
             acknowledged += usize::from(reply.is_ok());
             world.crash(host, true, 0);
         }
-        assert_ne!(site.get("t", 0, KEY, None).await.unwrap(), State::Absent);
+        assert_ne!(ctx.get("t", 0, KEY, None).await.unwrap(), State::Absent);
         acknowledged
     })
 }

@@ -1,6 +1,6 @@
 //! A simulated cluster without random faults, for timing tests and scripted scenarios: three nodes in equidistant zones, with default limits.
 
-use super::clients::{Failure, Site};
+use super::clients::{Failure, SimContext};
 use super::knobs::Knobs;
 use super::log::Log;
 use super::net::HostId;
@@ -58,20 +58,20 @@ impl<'a> QuietCluster<'a> {
         Self { repeat_overtaken, ..self }
     }
 
-    pub(super) fn run<T, F: Future<Output = T>>(self, test: impl FnOnce(Site) -> F) -> T {
+    pub(super) fn run<T, F: Future<Output = T>>(self, test: impl FnOnce(SimContext) -> F) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {
-            let site = start(self).await;
-            let world = site.world.clone();
-            let result = test(site).await;
-            assert_eq!(world.faults(), Vec::<String>::new());
+            let ctx = start(self).await;
+            let world = ctx.world.clone();
+            let result = test(ctx).await;
+            assert_eq!(world.violations(), Vec::<String>::new());
             world.end();
             result
         })
     }
 }
 
-async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietCluster<'_>) -> Site {
+async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietCluster<'_>) -> SimContext {
     let options = Options {
         seed: 1,
         nodes: Some(3),
@@ -115,7 +115,7 @@ async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietClus
     set_up(&world).await.unwrap();
     // Wait until all hosts have discovered each other.
     tokio::time::sleep(Duration::from_secs(30)).await;
-    Site::new(world)
+    SimContext::new(world)
 }
 
 /// A body of `len` bytes that waits for `pause` before each block.
@@ -132,7 +132,7 @@ fn body(len: usize, pause: Duration) -> Body {
 
 /// Puts an object of `len` bytes, waiting for `pause` before sending each block.
 pub(super) async fn put(
-    site: &Site,
+    ctx: &SimContext,
     gateway: usize,
     key: &str,
     len: usize,
@@ -140,7 +140,7 @@ pub(super) async fn put(
     pause: Duration,
 ) -> Result<PutDone, Failure> {
     let name = key.to_owned();
-    site.call_on_bucket(gateway, move |gateway, bucket| async move {
+    ctx.call_on_bucket(gateway, move |gateway, bucket| async move {
         let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
         let put = PutObject { bucket, key: name, metadata: ObjectMetadata::default(), checks, class: None };
         gateway.objects.put_if(put, condition, false, body(len, pause)).await
@@ -149,8 +149,8 @@ pub(super) async fn put(
 }
 
 /// Enables versioning, through the first gateway.
-pub(super) async fn enable_versioning(site: &Site) {
-    let enable = site.call_on_bucket(0, |gateway, bucket| async move {
+pub(super) async fn enable_versioning(ctx: &SimContext) {
+    let enable = ctx.call_on_bucket(0, |gateway, bucket| async move {
         let enabled = br#"{"Status":"Enabled"}"#.to_vec();
         gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
         gateway.objects.on_versioning_enabled(&bucket).await
@@ -159,8 +159,8 @@ pub(super) async fn enable_versioning(site: &Site) {
 }
 
 /// Deletes an object, through the first gateway.
-pub(super) async fn delete(site: &Site, key: &'static str) {
-    let deleted = site
+pub(super) async fn delete(ctx: &SimContext, key: &'static str) {
+    let deleted = ctx
         .call_on_bucket(0, move |gateway, bucket| async move { gateway.objects.delete(&bucket, key).await });
     deleted.await.unwrap();
 }

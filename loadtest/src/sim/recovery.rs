@@ -32,14 +32,14 @@ fn on_a_distant_cluster<F: Future<Output = ()>>(roles: usize, test: impl FnOnce(
         knobs.partition_bits = PARTITION_BITS;
         knobs.disks = 2;
     };
-    QuietCluster::with(change).run(|site| async move {
+    QuietCluster::with(change).run(|ctx| async move {
         for (n, len) in [100, BLOCK / 2, 3 * BLOCK].into_iter().enumerate() {
-            put(&site, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
+            put(&ctx, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
-        test(site.world.clone()).await;
+        test(ctx.world.clone()).await;
         tokio::time::sleep(Duration::from_secs(20)).await;
-        let view = inspect::cluster(&site.world, false).await.unwrap();
+        let view = inspect::cluster(&ctx.world, false).await.unwrap();
         assert_eq!(check::replicas(&view), Vec::<String>::new());
     });
 }

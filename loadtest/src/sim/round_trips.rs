@@ -2,7 +2,7 @@
 //! trips"). Time spent within a zone is negligible.
 
 use super::bridged::behind_nat;
-use super::clients::{Failure, Site};
+use super::clients::{Failure, SimContext};
 use super::feed::Consumers;
 use super::knobs::{FeedKnobs, Knobs};
 use super::net::Inbound;
@@ -13,14 +13,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 async fn put(
-    site: &Site,
+    ctx: &SimContext,
     key: &str,
     len: usize,
     condition: Option<Precondition>,
     pause: Duration,
 ) -> (Duration, Result<PutDone, Failure>) {
     let start = Instant::now();
-    let done = quiet::put(site, 0, key, len, condition, pause).await;
+    let done = quiet::put(ctx, 0, key, len, condition, pause).await;
     (start.elapsed(), done)
 }
 
@@ -32,7 +32,7 @@ fn round_trips(took: Duration) -> u32 {
 }
 
 /// Runs `test` without and with encryption, which must not cost a round trip.
-fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(Site) -> F) {
+fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(SimContext) -> F) {
     QuietCluster::new().run(&test);
     let encrypt =
         |knobs: &mut Knobs| (knobs.members.kind, knobs.encryption.mode) = (Members::Roster, Encryption::On);
@@ -41,24 +41,24 @@ fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(Site) -> F) {
 
 #[test]
 fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
-    on_a_cluster(|site| async move {
+    on_a_cluster(|ctx| async move {
         let no_delay = Duration::ZERO;
-        put(&site, "warm", 100, None, no_delay).await.1.unwrap();
-        let (took, done) = put(&site, "key", 100, None, no_delay).await;
+        put(&ctx, "warm", 100, None, no_delay).await.1.unwrap();
+        let (took, done) = put(&ctx, "key", 100, None, no_delay).await;
         done.unwrap();
         assert_eq!(round_trips(took), 1, "plain put");
-        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), no_delay).await;
+        let (took, done) = put(&ctx, "lock", 100, Some(Precondition::Absent), no_delay).await;
         let etag = done.unwrap().etag;
         assert_eq!(round_trips(took), 2, "create");
-        let (took, done) = put(&site, "lock", 101, Some(Precondition::Etag(etag.clone())), no_delay).await;
+        let (took, done) = put(&ctx, "lock", 101, Some(Precondition::Etag(etag.clone())), no_delay).await;
         let etag = done.unwrap().etag;
         assert_eq!(round_trips(took), 2, "compare and swap");
-        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), no_delay).await;
+        let (took, done) = put(&ctx, "lock", 100, Some(Precondition::Absent), no_delay).await;
         let refused = matches!(done, Err(Failure::Domain(DomainError::PreconditionFailed { .. })));
         assert!(refused, "{done:?}");
         assert_eq!(round_trips(took), 1, "a condition that fails");
         let start = Instant::now();
-        let delete = site.call_on_bucket(0, move |gateway, bucket| async move {
+        let delete = ctx.call_on_bucket(0, move |gateway, bucket| async move {
             gateway.objects.delete_if(&bucket, "lock", Some(Precondition::Etag(etag))).await
         });
         delete.await.unwrap();
@@ -68,10 +68,10 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
 
 #[test]
 fn an_object_of_one_block_takes_one_round_trip() {
-    on_a_cluster(|site| async move {
-        put(&site, "warm", 100, None, Duration::ZERO).await.1.unwrap();
+    on_a_cluster(|ctx| async move {
+        put(&ctx, "warm", 100, None, Duration::ZERO).await.1.unwrap();
         for len in [BLOCK / 4, BLOCK / 2, BLOCK] {
-            let (took, done) = put(&site, "key", len, None, Duration::ZERO).await;
+            let (took, done) = put(&ctx, "key", len, None, Duration::ZERO).await;
             done.unwrap();
             assert_eq!(round_trips(took), 1, "put of {len} bytes");
         }
@@ -81,13 +81,13 @@ fn an_object_of_one_block_takes_one_round_trip() {
 /// A gateway learns that the feed is open from the reply to its first write, so that write's event needs a separate round trip.
 #[test]
 fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
-    on_a_cluster(|site| async move {
+    on_a_cluster(|ctx| async move {
         let no_delay = Duration::ZERO;
-        put(&site, "key", 100, None, no_delay).await.1.unwrap();
+        put(&ctx, "key", 100, None, no_delay).await.1.unwrap();
         let feed = FeedKnobs { readers: 1, fence_delay: Duration::from_secs(1), ..FeedKnobs::default() };
-        let consumers = Consumers::start_with(&site, feed).await.unwrap();
+        let consumers = Consumers::start_with(&ctx, feed).await.unwrap();
         let trips = async |len, condition| {
-            let (took, done) = put(&site, "key", len, condition, no_delay).await;
+            let (took, done) = put(&ctx, "key", len, condition, no_delay).await;
             done.unwrap();
             round_trips(took)
         };
@@ -105,14 +105,14 @@ fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
 
 #[test]
 fn versions_cost_no_round_trip() {
-    on_a_cluster(|site| async move {
-        quiet::enable_versioning(&site).await;
+    on_a_cluster(|ctx| async move {
+        quiet::enable_versioning(&ctx).await;
         for _ in 0..3 {
-            let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
+            let (took, done) = put(&ctx, "key", 100, None, Duration::ZERO).await;
             let version = done.unwrap().version;
             assert_eq!(round_trips(took), 1, "put");
             let start = Instant::now();
-            let requests = site.call_on_bucket(0, move |gateway, bucket| async move {
+            let requests = ctx.call_on_bucket(0, move |gateway, bucket| async move {
                 gateway.objects.open(&bucket, "key", None).await?;
                 gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
                 gateway.objects.delete(&bucket, "key").await?;
@@ -133,12 +133,12 @@ fn versions_cost_no_round_trip() {
 #[test]
 fn listings_and_counts_ask_all_index_shards_at_once() {
     let shard = |knobs: &mut Knobs| knobs.domain.index_shards = 32;
-    QuietCluster::with(shard).run(|site| async move {
+    QuietCluster::with(shard).run(|ctx| async move {
         for n in 0..20 {
-            put(&site, &format!("key{n}"), 100, None, Duration::ZERO).await.1.unwrap();
+            put(&ctx, &format!("key{n}"), 100, None, Duration::ZERO).await.1.unwrap();
         }
         let start = Instant::now();
-        let requests = site.call_on_bucket(0, |gateway, bucket| async move {
+        let requests = ctx.call_on_bucket(0, |gateway, bucket| async move {
             gateway.objects.list(&bucket, ListRequest { max: 1000, ..ListRequest::default() }).await?;
             let versions = ListVersions { max: 1000, ..ListVersions::default() };
             gateway.objects.list_versions(&bucket, versions).await?;
@@ -151,17 +151,17 @@ fn listings_and_counts_ask_all_index_shards_at_once() {
 
 #[test]
 fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
-    on_a_cluster(|site| async move {
-        put(&site, "warm", 3 * BLOCK, None, Duration::ZERO).await.1.unwrap();
+    on_a_cluster(|ctx| async move {
+        put(&ctx, "warm", 3 * BLOCK, None, Duration::ZERO).await.1.unwrap();
         for pause in [Duration::ZERO, ONE_WAY * 3] {
-            let (plain, done) = put(&site, "plain", 3 * BLOCK, None, pause).await;
+            let (plain, done) = put(&ctx, "plain", 3 * BLOCK, None, pause).await;
             done.unwrap();
-            let (conditional, done) = put(&site, "key", 3 * BLOCK, Some(Precondition::Absent), pause).await;
+            let (conditional, done) = put(&ctx, "key", 3 * BLOCK, Some(Precondition::Absent), pause).await;
             done.unwrap();
             let upload_time = 3 * pause;
             assert_eq!(round_trips(plain.saturating_sub(upload_time)), 2, "plain put of blocks");
             assert_eq!(round_trips(conditional.saturating_sub(upload_time)), 2, "create of blocks");
-            quiet::delete(&site, "key").await;
+            quiet::delete(&ctx, "key").await;
         }
     });
 }
@@ -169,10 +169,10 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
 /// All writers read the row before any of them writes, so their reads are stale by their turn. Each may need one more read and write, but no more.
 #[test]
 fn writers_at_one_gateway_do_not_preempt_each_other() {
-    on_a_cluster(|site| async move {
-        put(&site, "hot", 100, None, Duration::ZERO).await.1.unwrap();
+    on_a_cluster(|ctx| async move {
+        put(&ctx, "hot", 100, None, Duration::ZERO).await.1.unwrap();
         let (writers, upload_time) = (4usize, Duration::from_secs(3));
-        let write = |n| put(&site, "hot", 100 + n, Some(Precondition::Present), upload_time);
+        let write = |n| put(&ctx, "hot", 100 + n, Some(Precondition::Present), upload_time);
         let took =
             futures::future::join_all((1..=writers).map(write)).await.into_iter().map(|(took, done)| {
                 done.unwrap();
@@ -186,15 +186,15 @@ fn writers_at_one_gateway_do_not_preempt_each_other() {
 /// The bridge is in the gateway's zone, so the route through it is as long as the direct one.
 #[test]
 fn small_operations_take_one_round_trip_through_a_bridge() {
-    behind_nat(Inbound::Dropped, &[0], |site| async move {
+    behind_nat(Inbound::Dropped, &[0], |ctx| async move {
         let (bridge, gateway) = (3, 4);
-        assert_eq!(site.world.bridges_of(gateway), [bridge]);
-        put(&site, "warm", 100, None, Duration::ZERO).await.1.unwrap();
-        let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
+        assert_eq!(ctx.world.bridges_of(gateway), [bridge]);
+        put(&ctx, "warm", 100, None, Duration::ZERO).await.1.unwrap();
+        let (took, done) = put(&ctx, "key", 100, None, Duration::ZERO).await;
         done.unwrap();
         assert_eq!(round_trips(took), 1, "put");
         let start = Instant::now();
-        let requests = site.call_on_bucket(0, |gateway, bucket| async move {
+        let requests = ctx.call_on_bucket(0, |gateway, bucket| async move {
             gateway.objects.open(&bucket, "key", None).await?;
             gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
             gateway.objects.delete(&bucket, "key").await

@@ -29,7 +29,7 @@ pub(super) fn start(world: &World) {
         let mut seen = seen.lock();
         seen.record_blocks(commit);
         for early in seen.early_rows(commit, || write_quorum(&reporter, commit.host)) {
-            reporter.fault(format!("{} {early}", reporter.name(commit.host)));
+            reporter.fail_run(format!("{} {early}", reporter.name(commit.host)));
         }
     });
 }

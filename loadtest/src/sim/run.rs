@@ -1,7 +1,7 @@
 //! Runs the simulation for one seed: sets up the cluster, runs clients under faults, lets the cluster recover, and verifies all data.
 
 use super::archive::{Archive, YEAR};
-use super::clients::{BUCKET, Site};
+use super::clients::{BUCKET, SimContext};
 use super::contend::CasHistory;
 use super::faults::ledger::Ledger;
 use super::feed::Consumers;
@@ -54,23 +54,23 @@ pub(super) async fn run_seed(options: &Options) -> Report {
     let knobs = Knobs::draw(options);
     log.event("t", format!("seed {}: {knobs:?}", options.seed));
     let world = World::new(options, knobs, log);
-    let site = Site::new(world.clone());
+    let ctx = SimContext::new(world.clone());
     let cas_history = CasHistory::default();
     match &world.knobs.shares {
-        Some(knobs) => Box::pin(with_shares(&site, knobs)).await,
-        None => with_copies(&site, &cas_history, options).await,
+        Some(knobs) => Box::pin(with_shares(&ctx, knobs)).await,
+        None => with_copies(&ctx, &cas_history, options).await,
     }
-    report(&site, &cas_history)
+    report(&ctx, &cas_history)
 }
 
 /// Checks the clients' histories, and ends the run.
-pub(super) fn report(site: &Site, cas_history: &CasHistory) -> Report {
-    let (world, log) = (&site.world, &site.world.log);
+pub(super) fn report(ctx: &SimContext, cas_history: &CasHistory) -> Report {
+    let (world, log) = (&ctx.world, &ctx.world.log);
     let (writes, bytes, digest) = world.network.digest();
     log.event("t", format!("network: {writes} writes, {bytes} bytes, {digest}"));
     let monotonic = world.knobs.monotonic;
-    let mut violations = site.violations.lock().clone();
-    for (name, key) in &site.history.snapshot() {
+    let mut violations = ctx.violations.lock().clone();
+    for (name, key) in &ctx.history.snapshot() {
         violations.extend(check::reads(name, key));
         if monotonic {
             violations.extend(check::monotonic(name, key));
@@ -78,54 +78,54 @@ pub(super) fn report(site: &Site, cas_history: &CasHistory) -> Report {
     }
     violations.extend(cas_history.violations(world));
     world.end();
-    let counts = site.counts.lock().clone();
-    Report { log: log.text(), violations, faults: world.faults(), counts, took: log.now() }
+    let counts = ctx.counts.lock().clone();
+    Report { log: log.text(), violations, faults: world.violations(), counts, took: log.now() }
 }
 
-async fn with_copies(site: &Site, cas_history: &CasHistory, options: &Options) {
+async fn with_copies(ctx: &SimContext, cas_history: &CasHistory, options: &Options) {
     crypt::ledger::start();
-    if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
-        row_monitor::start(&site.world);
+    if ctx.world.knobs.encryption.dishonesty == Dishonesty::Off {
+        row_monitor::start(&ctx.world);
     }
-    let points = options.has_points().then(|| points::Monitor::start(site));
+    let points = options.has_points().then(|| points::Monitor::start(ctx));
     let ready = async {
-        set_up(&site.world).await?;
-        encryption::set_up(site).await?;
+        set_up(&ctx.world).await?;
+        encryption::set_up(ctx).await?;
         let archive = if options.archive {
             // Cluster time is stable once the gateway has sampled every clock.
             tokio::time::sleep(SETTLE).await;
             // The retention exceeds any clock skew, because a majority of the clocks may be wrong in these runs.
-            Some(Archive::create(site, "archive", 50 * YEAR).await?)
+            Some(Archive::create(ctx, "archive", 50 * YEAR).await?)
         } else {
             None
         };
-        anyhow::Ok((Consumers::start(site).await?, archive))
+        anyhow::Ok((Consumers::start(ctx).await?, archive))
     };
     let ready = Box::pin(ready).await;
     let replica = ready.as_ref().ok().and_then(|(feed, _)| feed.as_ref()?.store());
     match ready {
-        Ok((feed, archive)) => Box::pin(rounds(site, cas_history, options, feed, archive)).await,
-        Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
+        Ok((feed, archive)) => Box::pin(rounds(ctx, cas_history, options, feed, archive)).await,
+        Err(error) => ctx.world.fail_run(format!("set-up failed: {error:#}")),
     }
-    site.counts.lock().extend(site.world.lies.finish());
+    ctx.counts.lock().extend(ctx.world.lies.finish());
     OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
-    members::check_roles(site).await;
-    encryption::check_run(site, crypt::ledger::finish());
+    members::check_roles(ctx).await;
+    encryption::check_run(ctx, crypt::ledger::finish());
     if options.accidents {
-        Box::pin(accidents::check(site, replica)).await;
+        Box::pin(accidents::check(ctx, replica)).await;
     } else {
-        health::check(site).await;
+        health::check(ctx).await;
     }
     if let Some(points) = points {
         points.finish();
     }
 }
 
-async fn with_shares(site: &Site, knobs: &ShareKnobs) {
-    let monitor = shares::Monitor::start(site);
-    match set_up(&site.world).await {
+async fn with_shares(ctx: &SimContext, knobs: &ShareKnobs) {
+    let monitor = shares::Monitor::start(ctx);
+    match set_up(&ctx.world).await {
         Ok(()) => shares::run(&monitor, knobs).await,
-        Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
+        Err(error) => ctx.world.fail_run(format!("set-up failed: {error:#}")),
     }
 }
 
@@ -191,47 +191,47 @@ pub(super) async fn make_bucket(
 
 /// Runs the rounds. In each, clients work under faults, the cluster recovers, and everything is read back.
 async fn rounds(
-    site: &Site,
+    ctx: &SimContext,
     cas_history: &CasHistory,
     options: &Options,
     feed: Option<Consumers>,
     mut archive: Option<Archive>,
 ) {
-    let (world, k2v) = (&site.world, options.k2v || options.bug_needs(Needs::K2v));
+    let (world, k2v) = (&ctx.world, options.k2v || options.bug_needs(Needs::K2v));
     let records = keep::VersionLog::default();
-    let items = k2v::Items::new(world.clone(), site.counts.clone());
+    let items = k2v::Items::new(world.clone(), ctx.counts.clone());
     let items = if k2v { items.resolved().await } else { None };
     if k2v && items.is_none() {
-        return world.fault("cannot resolve the bucket".into());
+        return world.fail_run("cannot resolve the bucket".into());
     }
     let mut followers: Vec<k2v::Follower> =
         items.iter().flat_map(|items| (0..FOLLOWERS).map(|n| k2v::Follower::new(items, n))).collect();
     // With three copies and a write quorum of two, only one node may lose data at a time.
     let ledger = Ledger::new(1);
     world.tester.spawn("network digest", log_digests(world.clone()));
-    members::start(site);
+    members::start(ctx);
     for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
         if options.commands {
-            world.spawn_round_task("commands", commands::run(site.clone(), until));
+            world.spawn_round_task("commands", commands::run(ctx.clone(), until));
         }
         if options.has_points() {
-            world.spawn_round_task("recovery points", points::operate(site.clone(), until));
+            world.spawn_round_task("recovery points", points::operate(ctx.clone(), until));
         }
-        members::start_lies(site, Lying::WithFaults, until);
-        encryption::start_round(site, until);
+        members::start_lies(ctx, Lying::WithFaults, until);
+        encryption::start_round(ctx, until);
         if let Some(feed) = &feed {
             feed.start_round(until);
         }
         let following = futures::future::join_all(followers.into_iter().map(|f| f.run(until)));
         world.tester.spawn("restarts", contend::restarts(world.clone(), until));
-        let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
+        let clients = (0..world.knobs.clients).map(|client| workload::run(ctx.clone(), client, until));
         let cas_clients = (0..world.knobs.cas_clients)
-            .map(|client| contend::run(site.clone(), cas_history.clone(), client, until));
+            .map(|client| contend::run(ctx.clone(), cas_history.clone(), client, until));
         let version_clients = (0..world.knobs.version_clients)
-            .map(|client| keep::run(site.clone(), records.clone(), client, until));
+            .map(|client| keep::run(ctx.clone(), records.clone(), client, until));
         let k2v_clients =
             (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
         let (.., followed) = tokio::join!(biased;
@@ -239,7 +239,7 @@ async fn rounds(
             crate::workload::run_concurrently(&world.tester, "CAS client", cas_clients),
             crate::workload::run_concurrently(&world.tester, "version client", version_clients),
             crate::workload::run_concurrently(&world.tester, "K2V client", k2v_clients),
-            transfers::run(site),
+            transfers::run(ctx),
             OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
             following,
         );
@@ -247,22 +247,22 @@ async fn rounds(
         tokio::time::sleep((until + FAULTS_END).saturating_sub(world.log.now())).await;
         faults::heal(world);
         members::finish(world).await;
-        if !encryption::finish_round(site).await {
+        if !encryption::finish_round(ctx).await {
             return;
         }
         tokio::time::sleep(SETTLE).await;
-        members::check_quiescent(site).await;
-        check_availability(site).await;
+        members::check_quiescent(ctx).await;
+        check_availability(ctx).await;
         settle::settle(world, &ledger).await;
         members::check_nodes_are_listed(world);
-        encryption::before_reads(site, round == world.knobs.rounds).await;
+        encryption::before_reads(ctx, round == world.knobs.rounds).await;
         let quiescent_since = world.log.now();
-        check_quiescent(site).await;
+        check_quiescent(ctx).await;
         if let Some(feed) = &feed {
             feed.check(quiescent_since).await;
         }
-        cas_history.read_all(site).await;
-        records.check_quiescent(site).await;
+        cas_history.read_all(ctx).await;
+        records.check_quiescent(ctx).await;
         if let Some(archive) = &archive {
             archive.check().await;
         }
@@ -272,11 +272,11 @@ async fn rounds(
                 follower.catch_up().await;
             }
             for (key, what) in items.violations() {
-                world.fault(format!("[{key}] {what}"));
+                world.fail_run(format!("[{key}] {what}"));
             }
         }
-        encryption::after_reads(site).await;
-        if !world.faults().is_empty() {
+        encryption::after_reads(ctx).await;
+        if !world.violations().is_empty() {
             return;
         }
         world.next_round();
@@ -293,21 +293,21 @@ pub(super) async fn log_digests(world: World) {
 }
 
 /// Every gateway must accept a write and read every key, within a bounded time.
-pub(super) async fn check_availability(site: &Site) {
-    let world = &site.world;
+pub(super) async fn check_availability(ctx: &SimContext) {
+    let world = &ctx.world;
     for gateway in 0..world.knobs.gateways.len() {
         let start = world.log.now();
-        while !site.put("t", gateway, "probe", 100, 0).await {
+        while !ctx.put("t", gateway, "probe", 100, 0).await {
             if world.log.now() > start + AVAILABILITY_TIMEOUT {
                 return world
-                    .fault(format!("gateway {gateway} accepts no write after all faults were healed"));
+                    .fail_run(format!("gateway {gateway} accepts no write after all faults were healed"));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        for key in site.keys() {
-            while let Err(failure) = site.get("t", gateway, &key, None).await {
+        for key in ctx.keys() {
+            while let Err(failure) = ctx.get("t", gateway, &key, None).await {
                 if world.log.now() > start + AVAILABILITY_TIMEOUT {
-                    world.fault(format!(
+                    world.fail_run(format!(
                         "gateway {gateway} cannot read [{key}] after all faults were healed: {failure}"
                     ));
                     break;
@@ -319,27 +319,27 @@ pub(super) async fn check_availability(site: &Site) {
 }
 
 /// Checks a quiescent cluster: each request must succeed at its first attempt, and reads and listings must be correct.
-pub(super) async fn check_quiescent(site: &Site) {
-    let world = &site.world;
+pub(super) async fn check_quiescent(ctx: &SimContext) {
+    let world = &ctx.world;
     world.log.event(FAULT, "the cluster is quiescent");
     for gateway in 0..world.knobs.gateways.len() {
-        for failed in site.probe_all_writes(gateway).await {
-            world.fault(format!("gateway {gateway}: {failed} failed on a quiescent cluster"));
+        for failed in ctx.probe_all_writes(gateway).await {
+            world.fail_run(format!("gateway {gateway}: {failed} failed on a quiescent cluster"));
         }
-        for key in site.history.snapshot().keys() {
-            if let Err(failure) = site.get("t", gateway, key, None).await {
-                world.fault(format!(
+        for key in ctx.history.snapshot().keys() {
+            if let Err(failure) = ctx.get("t", gateway, key, None).await {
+                world.fail_run(format!(
                     "gateway {gateway} cannot read [{key}] on a quiescent cluster: {failure}"
                 ));
             }
         }
         for page in [1, 1000] {
-            if let Err(failure) = site.list("t", gateway, page).await {
-                world.fault(format!("gateway {gateway} cannot list on a quiescent cluster: {failure}"));
+            if let Err(failure) = ctx.list("t", gateway, page).await {
+                world.fail_run(format!("gateway {gateway} cannot list on a quiescent cluster: {failure}"));
             }
         }
-        if let Err(failure) = site.list_with_delimiter("t", gateway).await {
-            world.fault(format!(
+        if let Err(failure) = ctx.list_with_delimiter("t", gateway).await {
+            world.fail_run(format!(
                 "gateway {gateway} cannot list with delimiter on a quiescent cluster: {failure}"
             ));
         }

@@ -26,7 +26,7 @@ pub(super) async fn settle(world: &World, ledger: &Ledger) {
     world.lies.set_lying(Lying::Off);
     if !is_layout_stable {
         let state = inspect::cluster(world, false).await.err().map(|error| error.to_string());
-        return world.fault(format!("the layout did not stabilize: {}", state.unwrap_or_default()));
+        return world.fail_run(format!("the layout did not stabilize: {}", state.unwrap_or_default()));
     }
     converge(world, ledger, start).await;
 }
@@ -58,10 +58,10 @@ pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
     };
     let total = violations.len();
     for line in violations.into_iter().take(MAX_REPORTED) {
-        world.fault(format!("not converged after {:.0?}: {line}", world.log.now().saturating_sub(start)));
+        world.fail_run(format!("not converged after {:.0?}: {line}", world.log.now().saturating_sub(start)));
     }
     if total > MAX_REPORTED {
-        world.fault(format!("and {} more violations", total - MAX_REPORTED));
+        world.fail_run(format!("and {} more violations", total - MAX_REPORTED));
     }
 }
 

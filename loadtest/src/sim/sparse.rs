@@ -24,8 +24,8 @@ fn nodes_missing_the_update(bug: Option<Bug>) -> usize {
         }
         knobs.rpc.sparse = Sparse { above: 2, strides: 1, ..Sparse::default() };
     };
-    QuietCluster::with(ring_of_eight).bug(bug).run(|site| async move {
-        let world = &site.world;
+    QuietCluster::with(ring_of_eight).bug(bug).run(|ctx| async move {
+        let world = &ctx.world;
         let mut ring: Vec<HostId> = world.storage_hosts().collect();
         ring.sort_by_key(|host| world.id(*host));
         for host in world.gateway_hosts().chain([ring[0], ring[NODES / 2]]) {

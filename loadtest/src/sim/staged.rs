@@ -1,7 +1,7 @@
 //! Scripted scenarios for rules of conditional writes that random runs seldom exercise. Each scenario must pass normally, and fail when a planted bug
 //! disables its rule. (`common/tests/cas_register.rs` tests every rule on the protocol alone.)
 
-use super::clients::{BUCKET, Failure, Site};
+use super::clients::{BUCKET, Failure, SimContext};
 use super::contend::ended;
 use super::knobs::Knobs;
 use super::options::Bug;
@@ -20,27 +20,27 @@ fn no_bridges(knobs: &mut Knobs) {
 
 /// Puts an object whose length serves as its value, and records the outcome.
 async fn write(
-    site: &Site,
+    ctx: &SimContext,
     gateway: usize,
     (len, pause): (usize, Duration),
     condition: Option<(Predicate, Precondition)>,
 ) -> (Call, Option<String>) {
     let (when, condition) = condition.unzip();
-    let start = site.world.log.now();
-    let result = put(site, gateway, KEY, len, condition, pause).await;
+    let start = ctx.world.log.now();
+    let result = put(ctx, gateway, KEY, len, condition, pause).await;
     let call = Call {
         when: when.unwrap_or(Predicate::Always),
         new: Some(len as u64),
         start,
-        end: site.world.log.now(),
+        end: ctx.world.log.now(),
         ended: ended(&result).unwrap_or(Ended::Unknown),
     };
     (call, result.ok().map(|done| done.etag))
 }
 
-async fn read(site: &Site) -> Call {
-    let start = site.world.log.now();
-    let found: Result<u64, Failure> = site
+async fn read(ctx: &SimContext) -> Call {
+    let start = ctx.world.log.now();
+    let found: Result<u64, Failure> = ctx
         .call_on_bucket(0, |gateway, bucket| async move {
             Ok(gateway.objects.open(&bucket, KEY, None).await?.head.version.size)
         })
@@ -50,7 +50,7 @@ async fn read(site: &Site) -> Call {
         when: Predicate::Never,
         new: None,
         start,
-        end: site.world.log.now(),
+        end: ctx.world.log.now(),
         ended: Ended::Failed(observed),
     }
 }
@@ -63,80 +63,80 @@ fn is_linearizable(calls: &[Call]) -> bool {
 
 /// All nodes restart while a compare-and-swap waits for its upload. A plain write with an older stamp then reaches two nodes before the swap, and the
 /// third node after it.
-async fn restarts_before_the_write(site: Site) -> Vec<Call> {
-    let (first, etag) = write(&site, 1, (10, Duration::ZERO), None).await;
+async fn restarts_before_the_write(ctx: SimContext) -> Vec<Call> {
+    let (first, etag) = write(&ctx, 1, (10, Duration::ZERO), None).await;
     let condition = (Predicate::Is(10), Precondition::Etag(etag.unwrap()));
-    let swap = write(&site, 0, (20, 25 * SECOND), Some(condition));
+    let swap = write(&ctx, 0, (20, 25 * SECOND), Some(condition));
     let meanwhile = async {
         tokio::time::sleep(2 * SECOND).await;
-        for host in site.world.storage_hosts() {
-            site.world.crash(host, true, 0);
-            site.world.start(host);
+        for host in ctx.world.storage_hosts() {
+            ctx.world.crash(host, true, 0);
+            ctx.world.start(host);
             tokio::time::sleep(6 * SECOND).await;
         }
         for (gateway, node) in [(GATEWAY, 1), (GATEWAY, 2), (GATEWAY + 1, 0)] {
-            site.world.network.set_extra_delay(gateway, node, 2 * SECOND);
+            ctx.world.network.set_extra_delay(gateway, node, 2 * SECOND);
         }
         tokio::time::sleep(SECOND * 49 / 10).await;
-        write(&site, 1, (30, Duration::ZERO), None).await
+        write(&ctx, 1, (30, Duration::ZERO), None).await
     };
     let ((swap, _), (plain, _)) = tokio::join!(swap, meanwhile);
-    site.world.network.heal_all();
+    ctx.world.network.heal_all();
     tokio::time::sleep(10 * SECOND).await;
-    vec![first, swap, plain, read(&site).await]
+    vec![first, swap, plain, read(&ctx).await]
 }
 
 /// A write reaches only node 0. A first create-if-absent fails because it sees that row. A second one runs while node 0 is down, and sees the row
 /// only if the first wrote it back to a quorum.
-async fn a_row_on_one_node(site: Site) -> Vec<Call> {
+async fn a_row_on_one_node(ctx: SimContext) -> Vec<Call> {
     // Cache the bucket at the gateway before it loses its quorum.
-    put(&site, 0, "warm", 1, None, Duration::ZERO).await.unwrap();
-    let network = &site.world.network;
+    put(&ctx, 0, "warm", 1, None, Duration::ZERO).await.unwrap();
+    let network = &ctx.world.network;
     let both_ways = |node| [(GATEWAY, node), (node, GATEWAY)];
     let (one, two) = (both_ways(1), both_ways(2));
     network.cut(&[one, two].concat());
-    let (lost, _) = write(&site, 0, (10, Duration::ZERO), None).await;
+    let (lost, _) = write(&ctx, 0, (10, Duration::ZERO), None).await;
     // Also drop the messages in flight.
     network.reset(GATEWAY, 1);
     network.reset(GATEWAY, 2);
     network.heal(&one);
     tokio::time::sleep(30 * SECOND).await;
     let create = || Some((Predicate::Absent, Precondition::Absent));
-    let (refused, _) = write(&site, 0, (20, Duration::ZERO), create()).await;
+    let (refused, _) = write(&ctx, 0, (20, Duration::ZERO), create()).await;
     network.heal(&two);
-    site.world.crash(0, true, 0);
+    ctx.world.crash(0, true, 0);
     tokio::time::sleep(SECOND).await;
-    let (second, _) = write(&site, 1, (30, Duration::ZERO), create()).await;
+    let (second, _) = write(&ctx, 1, (30, Duration::ZERO), create()).await;
     assert_eq!((lost.ended, refused.ended), (Ended::Unknown, Ended::Failed(Observation::Something)));
     vec![lost, refused, second]
 }
 
 /// Two plain writes reach two nodes in different orders while the third is silent, so it is undecidable whether the older one took effect. Returns
 /// their outcomes, the older write's first.
-async fn writes_in_different_orders(site: Site) -> [Ended; 2] {
+async fn writes_in_different_orders(ctx: SimContext) -> [Ended; 2] {
     for gateway in 0..2 {
-        put(&site, gateway, "warm", 1, None, Duration::ZERO).await.unwrap();
+        put(&ctx, gateway, "warm", 1, None, Duration::ZERO).await.unwrap();
     }
-    let network = &site.world.network;
+    let network = &ctx.world.network;
     network.cut(&[0, 1].map(|gateway| (GATEWAY + gateway, 2)));
     network.set_extra_delay(GATEWAY + 1, 0, 2 * SECOND);
     let older = async {
         tokio::time::sleep(SECOND).await;
-        write(&site, 0, (10, Duration::ZERO), None).await
+        write(&ctx, 0, (10, Duration::ZERO), None).await
     };
-    let ((newer, _), (older, _)) = tokio::join!(write(&site, 1, (20, Duration::ZERO), None), older);
+    let ((newer, _), (older, _)) = tokio::join!(write(&ctx, 1, (20, Duration::ZERO), None), older);
     network.heal_all();
     [older.ended, newer.ended]
 }
 
 /// A delete reaches only one node. An update of the previous version builds on it, and then that node goes down. Returns whether the object exists,
 /// and whether the latest version is a delete marker.
-async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
-    enable_versioning(&site).await;
-    let version = put(&site, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
-    let gateway = site.world.running_gateway(0).unwrap().gateway;
+async fn a_marker_on_one_node(ctx: SimContext) -> (bool, bool) {
+    enable_versioning(&ctx).await;
+    let version = put(&ctx, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
+    let gateway = ctx.world.running_gateway(0).unwrap().gateway;
     let (objects, bucket) = (&gateway.objects, gateway.control.resolve(BUCKET).await.unwrap());
-    let network = &site.world.network;
+    let network = &ctx.world.network;
     let [one, two] = [1, 2].map(|node| [(GATEWAY, node), (node, GATEWAY)]);
     network.cut(&[one, two].concat());
     objects.delete(&bucket, KEY).await.unwrap_err();
@@ -145,7 +145,7 @@ async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
     network.heal(&one);
     tokio::time::sleep(30 * SECOND).await;
     objects.update_metadata(&bucket, KEY, Some(version), |_| Ok(())).await.unwrap();
-    site.world.crash(0, true, 0);
+    ctx.world.crash(0, true, 0);
     network.heal(&two);
     tokio::time::sleep(30 * SECOND).await;
     let marker = objects.latest_marker(&bucket, KEY).await.unwrap();

@@ -1,6 +1,6 @@
 //! Tests a cluster of three sites with low-bandwidth uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::knobs::{Knobs, ThinLinks, ZONES};
 use super::net::{HostId, Inbound, Link};
 use super::quiet::{QuietCluster, SECOND};
@@ -20,7 +20,7 @@ const ONE_WAY: Duration = Duration::from_millis(15);
 const BACKUP: u64 = 10 * MIN_PART_SIZE;
 
 /// Runs `test` with a storage node in each site, and a gateway in site 0.
-fn with_three_sites<T, F: Future<Output = T>>(test: impl FnOnce(Site) -> F) -> T {
+fn with_three_sites<T, F: Future<Output = T>>(test: impl FnOnce(SimContext) -> F) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.workers) = (None, false, Settings::default());
         (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
@@ -80,12 +80,12 @@ async fn cost(
 
 #[test]
 fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
-    with_three_sites(|site| async move {
-        let world = &site.world;
-        let upload = cost(world, 0..1, BACKUP, site.upload_in_parts(0, "backup", BACKUP)).await;
+    with_three_sites(|ctx| async move {
+        let world = &ctx.world;
+        let upload = cost(world, 0..1, BACKUP, ctx.upload_in_parts(0, "backup", BACKUP)).await;
         world.crash(0, true, 0);
         let restore =
-            cost(world, 1..3, BACKUP, site.download_in_ranges(0, "backup", BACKUP, MIN_PART_SIZE)).await;
+            cost(world, 1..3, BACKUP, ctx.download_in_ranges(0, "backup", BACKUP, MIN_PART_SIZE)).await;
         println!("upload: {upload:.2?}, restore: {restore:.2?}");
         for cost in [upload, restore] {
             assert!(cost.utilization > 0.85 && cost.amplification < 1.1, "{cost:.2?}");
@@ -96,10 +96,10 @@ fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
 #[test]
 fn a_returning_node_is_sent_each_block_once() {
     const MISSED: u64 = 4 * MIN_PART_SIZE;
-    with_three_sites(|site| async move {
-        let world = &site.world;
+    with_three_sites(|ctx| async move {
+        let world = &ctx.world;
         world.crash(2, true, 0);
-        assert!(site.upload_in_parts(0, "missed", MISSED).await, "{:#?}", failures(world));
+        assert!(ctx.upload_in_parts(0, "missed", MISSED).await, "{:#?}", failures(world));
         // Wait until the nodes have stopped retrying to relay blocks to the stopped node.
         sleep(Duration::from_mins(11)).await;
         let refill = async {
@@ -121,12 +121,12 @@ fn a_returning_node_is_sent_each_block_once() {
 #[test]
 fn an_upload_respects_its_rate_limit_in_every_ten_second_window() {
     const LIMIT: u64 = 500_000;
-    with_three_sites(|site| async move {
-        let world = &site.world;
+    with_three_sites(|ctx| async move {
+        let world = &ctx.world;
         let gateway = world.membership(world.gateway_hosts().start).unwrap();
         gateway.cluster().pool().flow().set_limits(RateLimits { upload: Some(LIMIT), download: None });
         until_idle(world).await;
-        let mut upload = Box::pin(site.upload_in_parts(0, "backup", 3 * MIN_PART_SIZE));
+        let mut upload = Box::pin(ctx.upload_in_parts(0, "backup", 3 * MIN_PART_SIZE));
         let mut sent = Vec::new();
         let uploaded = loop {
             sent.push(world.network.sent_by_uplinks()[0]);
@@ -155,22 +155,22 @@ async fn utilization_with_limit(
 #[test]
 fn a_limit_at_one_site_does_not_slow_the_others() {
     for limit in [32_000, 125_000, 400_000] {
-        with_three_sites(|site| async move {
-            let world = &site.world;
-            assert!(site.upload_in_parts(0, "old", BACKUP).await, "{:#?}", failures(world));
+        with_three_sites(|ctx| async move {
+            let world = &ctx.world;
+            assert!(ctx.upload_in_parts(0, "old", BACKUP).await, "{:#?}", failures(world));
             until_idle(world).await;
             let limits = RateLimits { upload: None, download: Some(limit) };
             let mut utilizations = Vec::new();
             for key in ["first", "second", "third"] {
                 utilizations
-                    .push(utilization_with_limit(world, limits, site.upload_in_parts(0, key, BACKUP)).await);
+                    .push(utilization_with_limit(world, limits, ctx.upload_in_parts(0, key, BACKUP)).await);
             }
             world.membership(2).unwrap().cluster().pool().flow().set_limits(RateLimits::default());
             until_idle(world).await;
             world.crash(0, true, 0);
             let limits = RateLimits { upload: Some(limit), download: None };
             for _ in 0..3 {
-                let restore = site.download_in_ranges(0, "old", BACKUP, MIN_PART_SIZE);
+                let restore = ctx.download_in_ranges(0, "old", BACKUP, MIN_PART_SIZE);
                 utilizations.push(utilization_with_limit(world, limits, restore).await);
             }
             println!("limit {limit}: {utilizations:.2?}");
@@ -206,9 +206,9 @@ async fn reconnect(world: &World, zone: usize) {
 /// more requests follow the reconnect. Downloads cross the links only if node 0 is off.
 fn failures_of_a_reconnect(zone: usize, down: Option<HostId>) -> Vec<String> {
     const LEN: u64 = 2 * MIN_PART_SIZE + MIB;
-    with_three_sites(|site| async move {
-        let world = &site.world;
-        assert!(site.upload_in_parts(0, "old", LEN).await, "{:#?}", failures(world));
+    with_three_sites(|ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.upload_in_parts(0, "old", LEN).await, "{:#?}", failures(world));
         until_idle(world).await;
         if let Some(down) = down {
             world.crash(down, false, 0);
@@ -219,15 +219,15 @@ fn failures_of_a_reconnect(zone: usize, down: Option<HostId>) -> Vec<String> {
             println!("site {zone} reconnects at {:.3?}, and node {down:?} is down", world.log.now());
             reconnect(world, zone).await;
             sleep(15 * SECOND).await;
-            join(site.put("t", 0, "small", 100, 0), site.download_in_ranges(0, "old", MIB, MIB)).await
+            join(ctx.put("t", 0, "small", 100, 0), ctx.download_in_ranges(0, "old", MIB, MIB)).await
         };
         let transfers =
-            join(site.upload_in_parts(0, "new", LEN), site.download_in_ranges(0, "old", LEN, 4 * MIB));
+            join(ctx.upload_in_parts(0, "new", LEN), ctx.download_in_ranges(0, "old", LEN, 4 * MIB));
         let succeeded = Box::pin(join(transfers, fault)).await == ((true, true), (true, true));
         let failures = failures(world);
         assert_eq!(succeeded, failures.is_empty());
-        assert!(!succeeded || site.download_in_ranges(0, "new", LEN, LEN).await);
-        assert!(site.violations.lock().is_empty());
+        assert!(!succeeded || ctx.download_in_ranges(0, "new", LEN, LEN).await);
+        assert!(ctx.violations.lock().is_empty());
         failures
     })
 }

@@ -1,6 +1,6 @@
 //! The clients of runs with low-bandwidth links: they transfer the parts of an object concurrently, as backup tools do.
 
-use super::clients::{BUCKET, Site};
+use super::clients::{BUCKET, SimContext};
 use super::content::{ContentSpec, read};
 use futures::future::{join, join_all};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
@@ -14,7 +14,7 @@ fn ranges(len: u64, size: u64) -> impl Iterator<Item = Range<u64>> {
     (0..len.div_ceil(size)).map(move |index| index * size..len.min((index + 1) * size))
 }
 
-impl Site {
+impl SimContext {
     /// Uploads all parts of an object at once through one gateway. Returns whether it was stored.
     pub(super) async fn upload_in_parts(&self, gateway: usize, key: &str, len: u64) -> bool {
         let content = ContentSpec::fresh(key, self.history.generation(), len);
@@ -56,32 +56,32 @@ impl Site {
 }
 
 /// Runs a multipart upload and a put concurrently, and downloads both objects. Does nothing unless the run has low-bandwidth links.
-pub(super) async fn run(site: &Site) {
-    if site.world.knobs.thin.is_none() {
+pub(super) async fn run(ctx: &SimContext) {
+    if ctx.world.knobs.thin.is_none() {
         return;
     }
-    let random = &mut site.world.rng("transfers");
+    let random = &mut ctx.world.rng("transfers");
     let name = random.random::<u16>();
-    let [first, second, reader] = [(); 3].map(|()| random.random_range(0..site.world.knobs.gateways.len()));
+    let [first, second, reader] = [(); 3].map(|()| random.random_range(0..ctx.world.knobs.gateways.len()));
     let download = async |key: &str, len, size| {
-        site.tally("transfer: upload");
-        if site.download_in_ranges(reader, key, len, size).await {
-            site.tally("transfer: download");
+        ctx.tally("transfer: upload");
+        if ctx.download_in_ranges(reader, key, len, size).await {
+            ctx.tally("transfer: download");
         }
     };
     let (multipart_len, put_len) =
         (MIN_PART_SIZE + random.random_range(1..2 * BLOCK), random.random_range(BLOCK..3 * BLOCK));
     let multipart = async {
         let key = format!("transfer/{name}/parts");
-        if site.upload_in_parts(first, &key, multipart_len).await {
+        if ctx.upload_in_parts(first, &key, multipart_len).await {
             download(&key, multipart_len, 2 * BLOCK).await;
             // Delete this large object to save time, because the final checks read every object through every gateway.
-            site.delete(ACTOR, first, &key, false).await;
+            ctx.delete(ACTOR, first, &key, false).await;
         }
     };
     let put = async {
         let key = format!("transfer/{name}/whole");
-        if site.put(ACTOR, second, &key, put_len, 3).await {
+        if ctx.put(ACTOR, second, &key, put_len, 3).await {
             download(&key, put_len, BLOCK + 1).await;
         }
     };

@@ -1,16 +1,16 @@
 //! The object workload: requests on a few shared keys, drawn with the seed's weights. Their number is bounded, because requests dominate the cost of
 //! a run, and many short runs find more bugs than a few long ones.
 
-use super::clients::Site;
+use super::clients::SimContext;
 use hayloft_common::limits::MIN_PART_SIZE;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
-fn size(site: &Site, random: &mut StdRng) -> u64 {
-    let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
+fn size(ctx: &SimContext, random: &mut StdRng) -> u64 {
+    let (block, inline) = (ctx.world.knobs.size_unit(), ctx.world.knobs.domain.inline_max as u64);
     // Layout churn runs prefer inline objects: each takes one message, so more writes fit around a layout change.
-    let size_classes = if site.world.knobs.layout_churn && random.random_bool(0.7) { 5..6 } else { 0..20 };
+    let size_classes = if ctx.world.knobs.layout_churn && random.random_bool(0.7) { 5..6 } else { 0..20 };
     match random.random_range(size_classes) {
         0 => 0,
         // Equal lengths expose bugs that confuse two versions.
@@ -36,8 +36,8 @@ enum Request {
     Get,
 }
 
-fn draw(site: &Site, random: &mut StdRng) -> Request {
-    let weights = &site.world.knobs.requests;
+fn draw(ctx: &SimContext, random: &mut StdRng) -> Request {
+    let weights = &ctx.world.knobs.requests;
     let kinds = [
         (Request::Put, weights.put),
         (Request::Delete, weights.delete),
@@ -68,8 +68,8 @@ struct Throttle {
 }
 
 impl Throttle {
-    fn new(site: &Site, until: Duration) -> Self {
-        let (began, knobs) = (site.world.log.now(), &site.world.knobs);
+    fn new(ctx: &SimContext, until: Duration) -> Self {
+        let (began, knobs) = (ctx.world.log.now(), &ctx.world.knobs);
         let share = f64::from(knobs.budget) / knobs.clients as f64;
         Self { began, interval: until.saturating_sub(began).div_f64(share.max(1.0)), done: 0.0 }
     }
@@ -82,47 +82,47 @@ impl Throttle {
 }
 
 /// Runs one client, which sends random requests until the time `until`.
-pub(super) async fn run(site: Site, client: usize, until: Duration) {
+pub(super) async fn run(ctx: SimContext, client: usize, until: Duration) {
     let actor = format!("c{client}");
-    let mut random = site.world.rng(&actor);
-    let keys = site.keys();
-    let knobs = site.world.knobs.clone();
+    let mut random = ctx.world.rng(&actor);
+    let keys = ctx.keys();
+    let knobs = ctx.world.knobs.clone();
     let gateways = knobs.gateways.len();
     let think_time = knobs.think_time.as_micros() as u64;
-    let mut throttle = Throttle::new(&site, until);
-    while site.world.log.now() < until {
+    let mut throttle = Throttle::new(&ctx, until);
+    while ctx.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
-        tokio::time::sleep(throttle.next().saturating_sub(site.world.log.now())).await;
+        tokio::time::sleep(throttle.next().saturating_sub(ctx.world.log.now())).await;
         let random = &mut random;
         let key = keys[random.random_range(0..keys.len())].clone();
         // A client usually uses the same gateway, and sometimes a random one.
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
-        let len = size(&site, random);
-        match draw(&site, random) {
+        let len = size(&ctx, random);
+        match draw(&ctx, random) {
             Request::Put if random.random_bool(knobs.requests.duplicate_fraction) => {
-                site.put_duplicate(&actor, gateway, &key, random.next_u64()).await;
+                ctx.put_duplicate(&actor, gateway, &key, random.next_u64()).await;
             }
             Request::Put => {
                 let chunking = if random.random_bool(0.1) { 500 } else { random.random_range(0..8) };
-                site.put(&actor, gateway, &key, len, chunking).await;
+                ctx.put(&actor, gateway, &key, len, chunking).await;
             }
-            Request::Delete => drop(site.delete(&actor, gateway, &key, random.random_bool(0.3)).await),
+            Request::Delete => drop(ctx.delete(&actor, gateway, &key, random.random_bool(0.3)).await),
             Request::Copy => {
                 let from = keys[random.random_range(0..keys.len())].clone();
-                site.copy(&actor, gateway, &from, &key).await;
+                ctx.copy(&actor, gateway, &from, &key).await;
             }
             Request::Multipart => {
                 let large = knobs.large_parts && random.random_bool(0.3);
                 let len = if large { MIN_PART_SIZE + len } else { len };
-                site.multipart(&actor, random, &key, len).await;
+                ctx.multipart(&actor, random, &key, len).await;
             }
-            Request::Abandon => site.abandon(&actor, random, gateway, &key, len).await,
-            Request::List if random.random_bool(0.3) => drop(site.list_with_delimiter(&actor, gateway).await),
-            Request::List => drop(site.list(&actor, gateway, random.random_range(1..=10)).await),
+            Request::Abandon => ctx.abandon(&actor, random, gateway, &key, len).await,
+            Request::List if random.random_bool(0.3) => drop(ctx.list_with_delimiter(&actor, gateway).await),
+            Request::List => drop(ctx.list(&actor, gateway, random.random_range(1..=10)).await),
             Request::Get => {
                 let part = random.random_bool(0.12).then(|| random.random_range(0.0..1.0));
-                drop(site.get(&actor, gateway, &key, part).await);
+                drop(ctx.get(&actor, gateway, &key, part).await);
             }
         }
     }

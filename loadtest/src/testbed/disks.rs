@@ -4,7 +4,7 @@ use super::Testbed;
 use super::small_disk::SmallDisk;
 use super::verify::{Verified, verify};
 use crate::cluster::Daemon;
-use crate::workload::{Keys, Site};
+use crate::workload::{Keys, WorkloadContext};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
 
@@ -90,7 +90,7 @@ fn unmounted_path(dir: &Path) -> PathBuf {
 pub async fn verify_from_node(
     bed: &mut Testbed,
     target: Daemon,
-    site: &Site,
+    ctx: &WorkloadContext,
     keys: &Keys,
     monotonic: bool,
 ) -> Result<Verified> {
@@ -104,7 +104,7 @@ pub async fn verify_from_node(
         Ok(std::fs::rename(unmounted_path(dir), dir)?)
     };
     restart_others(bed, target, unmount).await?;
-    let verified = verify(bed, site, keys, monotonic).await;
+    let verified = verify(bed, ctx, keys, monotonic).await;
     restart_others(bed, target, mount).await?;
     verified
 }

@@ -24,7 +24,7 @@ pub use verify::{Verified, check_history, check_listing, ensure_only_connection_
 
 use crate::client::{Payload, S3, Settings};
 use crate::cluster::{Daemon, Links, Processes};
-use crate::workload::Site;
+use crate::workload::WorkloadContext;
 use anyhow::{Context as _, Result, bail};
 use dev::POLL_INTERVAL;
 use hayloft_common::env::Env;
@@ -93,9 +93,9 @@ impl Testbed {
     }
 
     /// Creates a workload context with an empty history, and a unique key prefix.
-    pub fn site(&self, name: &str) -> (Site, String) {
+    pub fn workload_context(&self, name: &str) -> (WorkloadContext, String) {
         let prefix = format!("test-{name}-{:x}/", self.env.random_u64());
-        (Site::new(self.env.clone(), self.s3.clone()), prefix)
+        (WorkloadContext::new(self.env.clone(), self.s3.clone()), prefix)
     }
 
     /// Creates a bucket, and returns a client for it.

@@ -3,7 +3,7 @@
 use super::Testbed;
 use super::load::read_keys;
 use crate::check;
-use crate::workload::{Keys, Site};
+use crate::workload::{Keys, WorkloadContext};
 use anyhow::{Result, bail};
 
 /// The numbers of recorded operations that were checked.
@@ -15,29 +15,34 @@ pub struct Verified {
 
 /// Reads every key through every gateway, lists them, and checks all reads so far against the history; afterwards
 /// prunes the history. Nothing may be writing meanwhile.
-pub async fn verify(setup: &Testbed, site: &Site, keys: &Keys, monotonic: bool) -> Result<Verified> {
+pub async fn verify(
+    setup: &Testbed,
+    ctx: &WorkloadContext,
+    keys: &Keys,
+    monotonic: bool,
+) -> Result<Verified> {
     for gateway in 0..setup.s3.endpoints() {
-        let pinned = site.with_client(setup.s3.pinned(gateway));
+        let pinned = ctx.with_client(setup.s3.pinned(gateway));
         read_keys(&pinned, keys).await?;
         let violations = check_listing(&pinned, keys.prefix()).await?;
-        site.violations.lock().extend(violations);
+        ctx.violations.lock().extend(violations);
     }
-    check_history(site, monotonic)
+    check_history(ctx, monotonic)
 }
 
 /// Checks all reads so far against the history, and prunes the history. Nothing may be running meanwhile.
-pub fn check_history(site: &Site, monotonic: bool) -> Result<Verified> {
-    let snapshot = site.history.snapshot();
-    let mut violations = std::mem::take(&mut *site.violations.lock());
+pub fn check_history(ctx: &WorkloadContext, monotonic: bool) -> Result<Verified> {
+    let snapshot = ctx.history.snapshot();
+    let mut violations = std::mem::take(&mut *ctx.violations.lock());
     for (name, key) in &snapshot {
         violations.extend(check::reads(name, key));
         if monotonic {
             violations.extend(check::monotonic(name, key));
         }
     }
-    let (writes, reads) = site.history.counts();
-    let now = site.env.now();
-    site.history.replace(snapshot.into_iter().map(|(name, key)| (name, check::forget(&key, now))).collect());
+    let (writes, reads) = ctx.history.counts();
+    let now = ctx.env.now();
+    ctx.history.replace(snapshot.into_iter().map(|(name, key)| (name, check::prune(&key, now))).collect());
     if violations.is_empty() {
         return Ok(Verified { reads, writes });
     }
@@ -48,19 +53,19 @@ pub fn check_history(site: &Site, monotonic: bool) -> Result<Verified> {
 }
 
 /// Lists a prefix, and compares the listing with the history.
-pub async fn check_listing(site: &Site, prefix: &str) -> Result<Vec<check::Violation>> {
-    let start = site.env.now();
-    let listed = site.s3.list_all(prefix).await?;
-    let end = site.env.now();
+pub async fn check_listing(ctx: &WorkloadContext, prefix: &str) -> Result<Vec<check::Violation>> {
+    let start = ctx.env.now();
+    let listed = ctx.s3.list_all(prefix).await?;
+    let end = ctx.env.now();
     let listed: Vec<_> = listed.into_iter().map(|object| (object.key, object.size)).collect();
-    Ok(check::listing(&site.history.writes_under(prefix), &listed, start, end))
+    Ok(check::listing(&ctx.history.writes_under(prefix), &listed, start, end))
 }
 
 /// Fails if any request had an error other than a connection error. Used with faults that break connections.
-pub fn ensure_only_connection_errors(site: &Site) -> Result<()> {
+pub fn ensure_only_connection_errors(ctx: &WorkloadContext) -> Result<()> {
     let is_connection_error =
         |kind: &str| ["connect", "transport"].iter().any(|cause| kind.ends_with(&format!(": {cause}")));
     let refused: Vec<_> =
-        site.failures.lock().clone().into_iter().filter(|(kind, _)| !is_connection_error(kind)).collect();
+        ctx.failures.lock().clone().into_iter().filter(|(kind, _)| !is_connection_error(kind)).collect();
     if refused.is_empty() { Ok(()) } else { bail!("requests were refused: {refused:?}") }
 }

@@ -2,7 +2,7 @@
 
 use super::page::page;
 use super::result::WanReport;
-use crate::load::Chart;
+use crate::load::LatencyOptions;
 use crate::report::save;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
@@ -112,9 +112,9 @@ pub struct WanArgs {
 
 impl WanArgs {
     /// The options of the latency chart.
-    pub(super) fn chart(&self) -> Chart<'_> {
+    pub(super) fn chart(&self) -> LatencyOptions<'_> {
         let pause = Duration::from_millis(self.pause);
-        Chart { calls: self.calls, large: !self.small, only: &self.only, pause }
+        LatencyOptions { calls: self.calls, large: !self.small, only: &self.only, pause }
     }
 }
 

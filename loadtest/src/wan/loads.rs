@@ -5,7 +5,7 @@ use super::hayloft::CAPACITY;
 use super::script::{Action, Event};
 use super::session::Session;
 use crate::faults;
-use crate::load::{self, Kind, LoadMode, Plan, Sample, Scale, Target, Work};
+use crate::load::{self, Kind, LoadMode, Plan, Sample, Scale, Target, WorkloadGenerator};
 use crate::report::Mark;
 use anyhow::Result;
 use hayloft_common::env::Env;
@@ -43,7 +43,11 @@ pub(super) async fn run(
             continue;
         }
         for repeat in 0..args.repeats.max(1) {
-            let work = Work::new(kind, scale, &format!("{kind:?}-{:x}/", env.random_u64()).to_lowercase());
+            let work = WorkloadGenerator::new(
+                kind,
+                scale,
+                &format!("{kind:?}-{:x}/", env.random_u64()).to_lowercase(),
+            );
             println!("{name}: writing {} objects and items", work.preload_ops().len());
             load::fill(&target.preferring(0), &work).await?;
             println!("{name}: load for {} s ({pace})", args.seconds);
@@ -79,7 +83,7 @@ async fn play(
     session: &mut Session,
     store: usize,
     target: &Target,
-    work: &Work,
+    work: &WorkloadGenerator,
     plan: Plan,
     (events, upgrade_to): (&[Event], Option<&Path>),
 ) -> Result<Outcome> {

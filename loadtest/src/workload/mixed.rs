@@ -1,8 +1,8 @@
 //! The mixed workload: puts of all sizes, overwrites, deletes, multipart uploads and reads on shared keys.
 
 use super::Keys;
+use super::context::{WorkloadContext, run_concurrently};
 use super::object::{Retries, observe, observe_head};
-use super::site::{Site, run_concurrently};
 use crate::check;
 use crate::client::{Content, Payload};
 use rand::rngs::SmallRng;
@@ -62,21 +62,21 @@ impl Mix {
     }
 }
 
-/// Runs `clients` clients until [`Site::stop`] is called. All their random choices derive from `seed`.
-pub async fn mixed(site: &Site, keys: &Keys, mix: Mix, clients: u64, seed: u64) {
+/// Runs `clients` clients until [`WorkloadContext::stop`] is called. All their random choices derive from `seed`.
+pub async fn mixed(ctx: &WorkloadContext, keys: &Keys, mix: Mix, clients: u64, seed: u64) {
     let work = (0..clients).map(|client| {
-        let (site, keys) = (site.clone(), keys.clone());
+        let (ctx, keys) = (ctx.clone(), keys.clone());
         let mut random = SmallRng::seed_from_u64(seed.wrapping_mul(0x1_0001).wrapping_add(client));
         async move {
-            while !site.stopped() {
-                step(&site, &keys, mix, &mut random).await;
+            while !ctx.stopped() {
+                step(&ctx, &keys, mix, &mut random).await;
             }
         }
     });
-    run_concurrently(&site.env, "mixed-client", work).await;
+    run_concurrently(&ctx.env, "mixed-client", work).await;
 }
 
-async fn step(site: &Site, keys: &Keys, mix: Mix, random: &mut SmallRng) {
+async fn step(ctx: &WorkloadContext, keys: &Keys, mix: Mix, random: &mut SmallRng) {
     let key = keys.pick(random);
     let size = mix.size(random);
     let weights = [
@@ -97,46 +97,46 @@ async fn step(site: &Site, keys: &Keys, mix: Mix, random: &mut SmallRng) {
         hit
     });
     match chosen {
-        Some(0) => drop(site.write(&key, size, None).await),
-        Some(1) => drop(site.delete(&key).await),
-        Some(2) => drop(site.write(&key, MIN_PART_SIZE + size, Some(MIN_PART_SIZE)).await),
-        Some(3) => abandon(site, &key, size, random.random_bool(0.5)).await,
-        Some(5) => observe_head(site, &key).await,
-        Some(6) => list(site, keys).await,
-        Some(7) => site.copy(&key, &keys.pick(random)).await,
-        Some(8) => list_checked(site, keys).await,
-        _ => drop(observe(site, &key).await),
+        Some(0) => drop(ctx.write(&key, size, None).await),
+        Some(1) => drop(ctx.delete(&key).await),
+        Some(2) => drop(ctx.write(&key, MIN_PART_SIZE + size, Some(MIN_PART_SIZE)).await),
+        Some(3) => abandon(ctx, &key, size, random.random_bool(0.5)).await,
+        Some(5) => observe_head(ctx, &key).await,
+        Some(6) => list(ctx, keys).await,
+        Some(7) => ctx.copy(&key, &keys.pick(random)).await,
+        Some(8) => list_checked(ctx, keys).await,
+        _ => drop(observe(ctx, &key).await),
     }
 }
 
 /// Starts a multipart upload and never completes it. The history records no write, because the object must not change.
-async fn abandon(site: &Site, key: &str, size: u64, abort: bool) {
+async fn abandon(ctx: &WorkloadContext, key: &str, size: u64, abort: bool) {
     let content = Content::of(key, 0, size);
     let result = async {
-        let upload = site.s3.create_upload(key, &[]).await?;
-        site.s3.upload_part(key, &upload, 1, Payload::whole(content)).await?;
-        if abort { site.s3.abort_upload(key, &upload).await } else { Ok(()) }
+        let upload = ctx.s3.create_upload(key, &[]).await?;
+        ctx.s3.upload_part(key, &upload, 1, Payload::whole(content)).await?;
+        if abort { ctx.s3.abort_upload(key, &upload).await } else { Ok(()) }
     };
-    site.count("abandoned upload", &result.await);
+    ctx.count("abandoned upload", &result.await);
 }
 
-async fn list(site: &Site, keys: &Keys) {
+async fn list(ctx: &WorkloadContext, keys: &Keys) {
     // Listings are checked once writes have stopped. This one only adds load, and must not fail.
-    let mut retries = Retries::new(site, "list");
+    let mut retries = Retries::new(ctx, "list");
     let result = loop {
         let result = retries.client().list_page(keys.prefix(), Some("/"), None, 100).await;
         if !retries.should_retry(&result).await {
             break result;
         }
     };
-    site.count("list", &result);
+    ctx.count("list", &result);
 }
 
 /// Lists all keys and checks the listing against earlier and concurrent writes.
-async fn list_checked(site: &Site, keys: &Keys) {
-    let mut retries = Retries::new(site, "list");
+async fn list_checked(ctx: &WorkloadContext, keys: &Keys) {
+    let mut retries = Retries::new(ctx, "list");
     let (start, result) = loop {
-        let start = site.env.now();
+        let start = ctx.env.now();
         let result = retries.client().list_all(keys.prefix()).await;
         if !retries.should_retry(&result).await {
             break (start, result);
@@ -144,13 +144,13 @@ async fn list_checked(site: &Site, keys: &Keys) {
     };
     match result {
         Ok(listed) => {
-            let end = site.env.now();
+            let end = ctx.env.now();
             let listed: Vec<_> = listed.into_iter().map(|object| (object.key, object.size)).collect();
-            let found = check::listing(&site.history.writes_under(keys.prefix()), &listed, start, end);
-            site.violations.lock().extend(found);
-            site.succeeded();
+            let found = check::listing(&ctx.history.writes_under(keys.prefix()), &listed, start, end);
+            ctx.violations.lock().extend(found);
+            ctx.succeeded();
         }
-        Err(error) => site.failed("list", &error),
+        Err(error) => ctx.failed("list", &error),
     }
 }
 

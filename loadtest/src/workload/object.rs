@@ -1,6 +1,6 @@
 //! Reads, writes, copies and deletes single objects, and records each operation in the history for the consistency checker.
 
-use super::site::Site;
+use super::context::WorkloadContext;
 use crate::client::{Content, Effect, Error, Head, Payload, S3};
 use crate::history::{Generation, Outcome, State};
 use std::time::Duration;
@@ -50,10 +50,10 @@ fn parse_origin(text: &str) -> Option<(Generation, String)> {
 }
 
 /// Reads an object, checks its bytes, and records its state. After a connection error, it retries at the next gateway up to `read_retries` times.
-pub async fn observe(site: &Site, key: &str) -> Observed {
-    let mut retries = Retries::new(site, "get");
+pub async fn observe(ctx: &WorkloadContext, key: &str) -> Observed {
+    let mut retries = Retries::new(ctx, "get");
     let (start, mut state, result) = loop {
-        let start = site.env.now();
+        let start = ctx.env.now();
         let mut state = State::Absent;
         let s3 = retries.client();
         let read = s3.get(key, |head| {
@@ -70,22 +70,22 @@ pub async fn observe(site: &Site, key: &str) -> Observed {
         Ok(_) => {}
         Err(error) if error.is_not_found() => state = State::Absent,
         Err(Error::WrongContent(detail)) => {
-            site.wrong_content(key, format!("{detail}; the object claims to be {state:?}"));
+            ctx.wrong_content(key, format!("{detail}; the object claims to be {state:?}"));
             return Observed::WrongContent;
         }
         Err(error) => {
-            site.failed("get", &error);
+            ctx.failed("get", &error);
             return Observed::Failed;
         }
     }
-    site.succeeded();
-    site.history.read(key, state, start, site.env.now());
+    ctx.succeeded();
+    ctx.history.read(key, state, start, ctx.env.now());
     Observed::State(state)
 }
 
 /// The retry state of a read.
 pub(super) struct Retries<'a> {
-    site: &'a Site,
+    ctx: &'a WorkloadContext,
     operation: &'static str,
     remaining: u32,
     /// The gateway of the next attempt.
@@ -93,21 +93,21 @@ pub(super) struct Retries<'a> {
 }
 
 impl<'a> Retries<'a> {
-    pub(super) fn new(site: &'a Site, operation: &'static str) -> Self {
-        Self { site, operation, remaining: site.read_retries, gateway_index: site.s3.next_endpoint_index() }
+    pub(super) fn new(ctx: &'a WorkloadContext, operation: &'static str) -> Self {
+        Self { ctx, operation, remaining: ctx.read_retries, gateway_index: ctx.s3.next_endpoint_index() }
     }
 
     /// The client for the next attempt: each goes to another gateway.
     pub(super) fn client(&mut self) -> S3 {
         self.gateway_index += 1;
-        self.site.s3.preferring(self.gateway_index)
+        self.ctx.s3.preferring(self.gateway_index)
     }
 
     /// Returns true if the connection failed and retries remain. In that case it first counts the failure and pauses.
     pub(super) async fn should_retry<T>(&mut self, result: &Result<T, Error>) -> bool {
         match result {
             Err(error @ (Error::Connect { .. } | Error::Transport { .. })) if self.remaining > 0 => {
-                self.site.failed(&format!("{} (tried again)", self.operation), error);
+                self.ctx.failed(&format!("{} (tried again)", self.operation), error);
                 self.remaining -= 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
                 true
@@ -118,10 +118,10 @@ impl<'a> Retries<'a> {
 }
 
 /// Sends a HEAD request, and records the state that its metadata reports.
-pub(super) async fn observe_head(site: &Site, key: &str) {
-    let mut retries = Retries::new(site, "head");
+pub(super) async fn observe_head(ctx: &WorkloadContext, key: &str) {
+    let mut retries = Retries::new(ctx, "head");
     let (start, result) = loop {
-        let start = site.env.now();
+        let start = ctx.env.now();
         let result = retries.client().head(key).await;
         if !retries.should_retry(&result).await {
             break (start, result);
@@ -130,16 +130,16 @@ pub(super) async fn observe_head(site: &Site, key: &str) {
     let state = match result {
         Ok(head) => match expected_content(key, &head) {
             Ok((generation, _)) => State::Present { generation, len: head.len },
-            Err(error) => return site.wrong_content(key, error.to_string()),
+            Err(error) => return ctx.wrong_content(key, error.to_string()),
         },
         Err(error) if error.is_not_found() => State::Absent,
-        Err(error) => return site.failed("head", &error),
+        Err(error) => return ctx.failed("head", &error),
     };
-    site.succeeded();
-    site.history.read(key, state, start, site.env.now());
+    ctx.succeeded();
+    ctx.history.read(key, state, start, ctx.env.now());
 }
 
-impl Site {
+impl WorkloadContext {
     /// Writes a new generation of `len` bytes, and records the write in the history. With `part_size`, it uses a multipart upload. Returns the
     /// written state and the request's outcome.
     pub async fn write(&self, key: &str, len: u64, part_size: Option<u64>) -> (State, Outcome) {

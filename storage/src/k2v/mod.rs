@@ -89,7 +89,7 @@ impl K2v {
     }
 
     /// The log's id and committed position. Any later read sees all changes up to that position. Blocks its thread.
-    pub fn at(&self, engine: &dyn Engine) -> Result<LogPosition, MetaError> {
+    pub fn log_position(&self, engine: &dyn Engine) -> Result<LogPosition, MetaError> {
         let log = self.with_log(engine, |log| log.id)?;
         Ok(LogPosition { log, position: self.committed.load(Ordering::Acquire) })
     }
@@ -204,14 +204,14 @@ mod tests {
             .unwrap()
         };
         let first = K2v::new(env());
-        let (id, a, b) = (first.at(&engine).unwrap().log, next(&first), next(&first));
+        let (id, a, b) = (first.log_position(&engine).unwrap().log, next(&first), next(&first));
         assert!(a < b);
         let second = K2v::new(env());
-        assert_eq!(second.at(&engine).unwrap().log, id);
-        assert!(second.at(&engine).unwrap().position >= b && next(&second) > b);
+        assert_eq!(second.log_position(&engine).unwrap().log, id);
+        assert!(second.log_position(&engine).unwrap().position >= b && next(&second) > b);
         second.new_log(&engine).unwrap();
-        assert_ne!(second.at(&engine).unwrap().log, id);
+        assert_ne!(second.log_position(&engine).unwrap().log, id);
         engine.commit(Batch::of_delete(Space::Node, LOG_KEY), true).unwrap();
-        assert_ne!(K2v::new(env()).at(&engine).unwrap().log, id);
+        assert_ne!(K2v::new(env()).log_position(&engine).unwrap().log, id);
     }
 }

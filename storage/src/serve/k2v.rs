@@ -124,7 +124,7 @@ impl Service {
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
             // Read the log position before taking the snapshot, so that the snapshot contains everything up to that position.
-            let log_position = k2v.at(&*rows.engine)?;
+            let log_position = k2v.log_position(&*rows.engine)?;
             tables.read_k2v_range(&*rows.engine.snapshot(), &message, log_position).map_err(RpcError::from)
         };
         reply(&self.node.rows.blocking(read).await?)
@@ -191,7 +191,7 @@ impl Service {
         }
         let hub = k2v.clone();
         let find_changed = move |rows: &Rows| {
-            let log_position = k2v.at(&*rows.engine)?;
+            let log_position = k2v.log_position(&*rows.engine)?;
             let view = rows.engine.snapshot();
             let mut changed = Vec::new();
             for watch in watches {

@@ -4,8 +4,8 @@
 
 use crate::admin::access::properties;
 use crate::admin::{Admin, AdminResult};
+use crate::data::control::cached_settings::Settings;
 use crate::data::control::confirmations::Item;
-use crate::data::control::known::Settings;
 use crate::data::{Control, DomainError, SubscriberKind, bucket_name};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::number::{ACL, LIFECYCLE, POLICY};

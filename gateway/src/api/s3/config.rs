@@ -1,7 +1,7 @@
 //! The configuration of the S3 API.
 
 use super::polls::Polls;
-use super::unknown::Unknown;
+use super::unknown::UnknownNameHandler;
 use crate::api::auth::AuthConfig;
 use std::sync::Arc;
 
@@ -11,6 +11,6 @@ pub struct S3Config {
     /// The domain of virtual-hosted buckets.
     pub root_domain: Option<String>,
     /// How unknown headers and parameters are handled.
-    pub unknown: Unknown,
+    pub unknown: UnknownNameHandler,
     pub polls: Arc<Polls>,
 }

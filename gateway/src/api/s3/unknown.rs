@@ -72,13 +72,13 @@ fn is_known(header: &str) -> bool {
 
 /// The policy for unknown names.
 #[derive(Debug, Clone, Default)]
-pub struct Unknown {
+pub struct UnknownNameHandler {
     rule: UnknownNames,
     metrics: Option<IgnoredMetrics>,
     seen: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl Unknown {
+impl UnknownNameHandler {
     pub fn new(rule: UnknownNames, metrics: Option<IgnoredMetrics>) -> Self {
         Self { rule, metrics, seen: Arc::default() }
     }
@@ -130,7 +130,7 @@ mod tests {
         let ignored = IgnoredMetrics::new(&metrics).unwrap();
         let is_accepted = |rule, name, query| {
             let headers = headers(name).into_iter().collect();
-            let unknown = Unknown::new(rule, Some(ignored.clone()));
+            let unknown = UnknownNameHandler::new(rule, Some(ignored.clone()));
             unknown.check(operation, &headers, &Query::parse(query).unwrap()).is_ok()
         };
         let known = [("x-amz-meta-a", "versionId=null&x-id=GetObject"), ("range", ""), ("x-amz-date", "")];

@@ -21,7 +21,7 @@ use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digester, Digests};
 use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::limits::{MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, OFFLOAD_BYTES, UPLOAD_STALL_TIMEOUT};
 use bytes::{Buf as _, Bytes};
 use futures::StreamExt as _;
@@ -158,7 +158,7 @@ impl StallGuard {
 struct Sends<'a> {
     calls: FuturesUnordered<BoxFuture<'a, DomainResult<Option<Hash>>>>,
     /// Each block's send time, or `None` once it is stored.
-    sent: HashMap<Hash, Option<Moment>>,
+    sent: HashMap<Hash, Option<DualInstant>>,
 }
 
 impl Sends<'_> {
@@ -173,8 +173,8 @@ impl Sends<'_> {
     }
 
     /// The earliest time at which the reference of a block in flight may have been written.
-    fn oldest(&self) -> Option<Moment> {
-        self.sent.values().flatten().copied().reduce(Moment::min)
+    fn oldest(&self) -> Option<DualInstant> {
+        self.sent.values().flatten().copied().reduce(DualInstant::min)
     }
 }
 
@@ -199,7 +199,7 @@ struct Receiver<'a> {
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
     /// A lower bound on when the references of stored blocks were last written or renewed.
-    since: Moment,
+    since: DualInstant,
     /// The next renewal, by `Env::now`.
     renew_at: Duration,
     stall_guard: StallGuard,
@@ -223,7 +223,7 @@ pub(crate) async fn receive(
         window: blocks.start_transfer(Upload, MIN_PUT_WINDOW),
         digests: None,
         entries: Vec::new(),
-        since: Moment::now(&blocks.rows.env),
+        since: DualInstant::now(&blocks.rows.env),
         renew_at: blocks.rows.env.now() + HEARTBEAT,
         stall_guard: StallGuard::default(),
     };
@@ -413,7 +413,7 @@ impl<'a> Receiver<'a> {
                 sent?;
             }
         }
-        self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
+        self.sends.sent.insert(hash, Some(DualInstant::now(&self.blocks.rows.env)));
         let (blocks, referrer) = (self.blocks, self.target.referrer());
         self.window.record_round_trip(blocks.rows.store.round_trip(&hash, Upload));
         self.sends.calls.push(Box::pin(async move {
@@ -485,7 +485,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> DomainResult<ReferencedBlocks> {
-        let since = Moment::now(&self.rows.env);
+        let since = DualInstant::now(&self.rows.env);
         self.put_block(referrer, entry.hash, envelope).await?;
         Ok(ReferencedBlocks { blocks: vec![entry], since })
     }

@@ -9,7 +9,7 @@ use super::Blocks;
 use super::budget::hold;
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::store::{RefPurpose, StoreError, row_bytes};
 use crate::limits::{BLOCK_REWRITE_CONCURRENCY, REFER_BATCH};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -39,7 +39,7 @@ pub(crate) struct Referrer<'a> {
 pub(crate) struct ReferencedBlocks {
     pub(crate) blocks: Vec<BlockEntry>,
     /// A lower bound on when each reference was last written or renewed.
-    pub(crate) since: Moment,
+    pub(crate) since: DualInstant,
 }
 
 impl ReferencedBlocks {
@@ -152,9 +152,9 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-        since: Moment,
-    ) -> DomainResult<Option<Moment>> {
-        let began = Moment::now(&self.rows.env);
+        since: DualInstant,
+    ) -> DomainResult<Option<DualInstant>> {
+        let began = DualInstant::now(&self.rows.env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
             Ok(under_replicated) => self.transfer_all(referrer, under_replicated).await,
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
@@ -258,7 +258,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: Vec<BlockEntry>,
     ) -> DomainResult<ReferencedBlocks> {
-        let since = Moment::now(&self.rows.env);
+        let since = DualInstant::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (under_replicated, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
         let mut referenced = ReferencedBlocks { blocks, since };

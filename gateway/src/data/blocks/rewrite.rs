@@ -10,7 +10,7 @@ use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::limits::{MIN_PUT_WINDOW, OFFLOAD_BYTES};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -96,7 +96,7 @@ impl Blocks {
         let (list, gaps) = plan(pieces, |entry| keeps_key && entry.key.is_some() == encrypt);
         let gaps: Vec<Piece> = gaps.into_iter().map(|piece| piece.unmasked(source_key)).collect();
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
-        let began = Moment::now(&self.rows.env);
+        let began = DualInstant::now(&self.rows.env);
         let references = self.add_references(to.referrer, &shared);
         let (under_replicated, stored) =
             tokio::try_join!(references, self.rewrite_pieces(to, encrypt, &gaps, &shared, began))?;
@@ -116,7 +116,7 @@ impl Blocks {
         plain: Bytes,
     ) -> DomainResult<ReferencedBlocks> {
         if plain.is_empty() {
-            return Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
+            return Ok(ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) });
         }
         let encoded = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
         self.store_encoded(to.referrer, encoded).await
@@ -129,7 +129,7 @@ impl Blocks {
         encrypt: bool,
         pieces: &[Piece],
         shared: &[BlockEntry],
-        mut since: Moment,
+        mut since: DualInstant,
     ) -> DomainResult<ReferencedBlocks> {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());

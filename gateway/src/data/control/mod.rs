@@ -2,11 +2,11 @@
 
 mod buckets;
 pub(crate) mod cache;
+pub(crate) mod cached_settings;
 pub(crate) mod confirmations;
 pub(crate) mod encryption;
 mod feed;
 mod keys;
-pub(crate) mod known;
 mod names;
 pub(crate) mod offline_reads;
 mod quota;
@@ -52,7 +52,7 @@ pub struct Control {
     tokens: TtlCache<String, Arc<AdminTokenRow>>,
     names: TtlCache<String, BucketId>,
     buckets: TtlCache<BucketId, Arc<BucketRow>>,
-    settings: TtlCache<BucketId, Arc<known::Settings>>,
+    settings: TtlCache<BucketId, Arc<cached_settings::Settings>>,
     usages: Usages,
     /// Limits concurrent lookups of uncached keys.
     lookups: Semaphore,

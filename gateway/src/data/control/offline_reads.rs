@@ -2,7 +2,7 @@
 //! reads resolves only buckets with this setting.
 
 use super::Control;
-use super::known::Settings;
+use super::cached_settings::Settings;
 use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::BucketRow;

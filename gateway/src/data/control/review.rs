@@ -7,8 +7,8 @@
 //! a gateway can forge both.
 
 use super::Control;
+use super::cached_settings::read_record;
 use super::confirmations::{Confirmations, Item};
-use super::known::read_record;
 use crate::data::error::{DomainError, DomainResult};
 use futures::future::BoxFuture;
 use hayloft_common::crypt::PLAINTEXT;

@@ -6,8 +6,8 @@
 //! also rejected if it names a target that the bucket may not use, or selects the coded storage class while erasure coding is off.
 
 use super::Control;
+use super::cached_settings::Settings;
 use super::confirmations::Item;
-use super::known::Settings;
 use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
 use crate::data::error::{DomainError, DomainResult};

@@ -1,7 +1,7 @@
 //! Which storage class a new object gets, a bucket's default class, and the record of converting its existing objects.
 
 use super::Control;
-use super::known::{Settings, read_record};
+use super::cached_settings::{Settings, read_record};
 use crate::data::error::{DomainError, DomainResult};
 use crate::limits::CONTROL_PROPAGATION;
 use hayloft_common::id::BucketId;

@@ -4,7 +4,7 @@
 //! delivered. If the setting is never written, the unused cursors retain no events: trimming considers only current subscribers.
 
 use super::Control;
-use super::known::Settings;
+use super::cached_settings::Settings;
 use crate::data::error::DomainError;
 use crate::data::feed::Shard;
 use futures::future::BoxFuture;

@@ -20,11 +20,11 @@
 //! A version also gets a new id if its plain blocks must be replaced by encrypted ones, for example because the cluster was encrypted
 //! during the upload. Under the old id, the references to the plain blocks would never be deleted.
 
-use super::displace::{committed_version_id, is_in_order, new_version_row};
 use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, shard_of};
 use super::types::{PutDone, VersionName};
+use super::versioned_write::{committed_version_id, is_in_order, new_version_row};
 use super::{Objects, change, checksums};
 use crate::data::blocks::checksum::Checksum;
 use crate::data::blocks::read::data_of;
@@ -36,7 +36,7 @@ use crate::data::feed::{Change, ChangeKind, Outbox};
 use crate::data::rows::Rows;
 use crate::data::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::store::{Put, SingleBlockWrite, StoreError, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
@@ -352,7 +352,7 @@ impl Objects {
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> DomainResult<Option<Refused>> {
         let env = self.rows.env.clone();
-        let referenced = ReferencedBlocks { blocks: vec![entry], since: Moment::now(&env) };
+        let referenced = ReferencedBlocks { blocks: vec![entry], since: DualInstant::now(&env) };
         prepared.referenced = Some(ReferencedBlocks { blocks: vec![entry], ..referenced });
         let is_fresh = Arc::new(move || referenced.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);

@@ -34,7 +34,7 @@ use crate::data::control::types::VersioningMode;
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::ChangeKind;
 use crate::data::rows::all;
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::rows::precondition::Condition;
 use crate::data::rows::read::Consistency;
 use hayloft_common::id::{UploadId, VersionId};
@@ -98,7 +98,7 @@ struct SpeculativeRefs {
     parts: BTreeMap<u16, CachedPart>,
     /// The blocks of these parts that are under-replicated and must be stored again.
     under_replicated: Vec<BlockEntry>,
-    since: Moment,
+    since: DualInstant,
 }
 
 impl SpeculativeRefs {
@@ -406,7 +406,7 @@ impl Objects {
     /// A new version id without any speculative references.
     fn no_speculative_refs(&self, target: &UploadRef) -> SpeculativeRefs {
         let version = version_of(target.upload, self.rows.env.random_u64());
-        let since = Moment::now(&self.rows.env);
+        let since = DualInstant::now(&self.rows.env);
         SpeculativeRefs { version, parts: BTreeMap::new(), under_replicated: Vec::new(), since }
     }
 

@@ -15,7 +15,7 @@ use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::store::row_bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
@@ -107,7 +107,8 @@ impl Objects {
         key: &str,
         slot: Slot,
     ) -> DomainResult<Conversion> {
-        let (read_at, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
+        let (read_at, partition_key) =
+            (DualInstant::now(&self.rows.env), index_partition_key(&bucket, shard));
         let row =
             self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
         let Some(row) = row else { return Ok(Conversion::NotNeeded) };
@@ -202,7 +203,7 @@ impl Objects {
     }
 
     /// Merges rows of any tables that were read at `read_at` into their replicas, which re-encrypts them under the newest key.
-    pub(crate) async fn reseal(&self, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    pub(crate) async fn reseal(&self, read_at: DualInstant, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
             let place = placement_hash_of_row(row.table, &row.bytes);

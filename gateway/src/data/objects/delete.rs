@@ -5,9 +5,9 @@
 //! may be a `null` version.
 
 use super::delete_batch::Entry;
-use super::displace::{committed_version_id, is_in_order, new_version_row};
 use super::row::{check_key, empty_version, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
+use super::versioned_write::{committed_version_id, is_in_order, new_version_row};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::DomainResult;

@@ -3,10 +3,10 @@
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
 
-use super::displace::{lock_row, new_version_row, unchanged_row};
 use super::row::{check_key, shard_of};
 use super::types::{Deleted, Deletion, VersionName};
 use super::version::{created_at, is_named};
+use super::versioned_write::{lock_row, new_version_row, unchanged_row};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};

@@ -1,9 +1,9 @@
 //! Permanently deleting one version of an object, unless Object Lock or a snapshot protects it.
 
-use super::displace::{lock_row, new_version_row};
 use super::row::{object_row, shard_of};
 use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{created_at, is_named, slot_of};
+use super::versioned_write::{lock_row, new_version_row};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};

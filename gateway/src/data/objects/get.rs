@@ -11,7 +11,7 @@ use crate::data::blocks::read::{self, Fetch};
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::decode;
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::rows::read::Consistency;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -105,7 +105,7 @@ impl Objects {
         requested: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
         check_key(key)?;
-        let read_at = Moment::now(&self.rows.env);
+        let read_at = DualInstant::now(&self.rows.env);
         let mut pending = self.rows.store.read_row_early(read_object(bucket, key));
         let first = pending.first().await?;
         let first_row: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());

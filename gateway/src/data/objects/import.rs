@@ -2,9 +2,9 @@
 
 use super::Objects;
 use super::delete::delete_marker;
-use super::displace::{new_version_row, unchanged_row};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, PutObject};
+use super::versioned_write::{new_version_row, unchanged_row};
 use crate::data::blocks::body::Body;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};

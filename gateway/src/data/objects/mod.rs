@@ -18,7 +18,6 @@ mod copy;
 mod delete;
 mod delete_batch;
 mod delete_version;
-mod displace;
 mod encryption;
 mod expire;
 pub(crate) mod get;
@@ -38,6 +37,7 @@ pub(crate) mod transition;
 pub(crate) mod types;
 mod uploads;
 mod version;
+mod versioned_write;
 pub(crate) mod wait;
 
 use crate::data::blocks::Blocks;

@@ -28,7 +28,7 @@ use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::rows::read::Consistency;
 use crate::data::store::{WriteOutcome, row_bytes};
 use bytes::Bytes;
@@ -171,7 +171,7 @@ impl Objects {
             Content::Blocks(referenced) => Ok(referenced),
             Content::SingleBlock(block) => self.blocks.store_encoded(target.referrer(), block).await,
             Content::Inline(_) => {
-                Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) })
+                Ok(ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) })
             }
         }
     }

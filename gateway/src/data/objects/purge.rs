@@ -2,7 +2,7 @@
 
 use super::Objects;
 use super::types::{Deletion, VersionName};
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::error::DomainError;
 use crate::data::feed::caused_by;
 use crate::data::rows::read::Consistency;

@@ -4,10 +4,10 @@
 //! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
 //! has just deleted.
 
-use super::displace::unchanged_row;
 use super::get::OpenObject;
 use super::row::{check_key, shard_of, successor};
 use super::types::{ObjectHead, VersionName};
+use super::versioned_write::unchanged_row;
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::{DomainError, DomainResult};

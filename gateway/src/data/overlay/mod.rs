@@ -23,8 +23,8 @@ pub(crate) mod whiteouts;
 mod write;
 
 use crate::data::control::Control;
+use crate::data::control::cached_settings::Settings;
 use crate::data::control::confirmations::Item;
-use crate::data::control::known::Settings;
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainResult;
 use crate::data::items::Items;

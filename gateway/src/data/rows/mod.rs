@@ -7,7 +7,7 @@
 
 pub(crate) mod compare_and_set;
 pub(crate) mod conditional;
-pub(crate) mod moment;
+pub(crate) mod dual_instant;
 pub(crate) mod omitted;
 pub(crate) mod precondition;
 mod range;

@@ -1,6 +1,6 @@
 //! Quorum reads of a range of rows, at the consistency levels of [`super::read`].
 
-use super::moment::Moment;
+use super::dual_instant::DualInstant;
 use super::omitted::{MergedRange, ReadSize};
 use super::read::{Consistency, MergedRow};
 use super::{Rows, decode};
@@ -50,10 +50,10 @@ impl Rows {
             limit: size.limit as u32,
             omit: size.omit,
         };
-        let mut read_at = Moment::now(&self.env);
+        let mut read_at = DualInstant::now(&self.env);
         let mut replies = self.store.read_range(request()).await?;
         if self.is_too_old_for_write_back(consistency, read_at) {
-            read_at = Moment::now(&self.env);
+            read_at = DualInstant::now(&self.env);
             replies = self.store.read_range(request()).await?;
         }
         let mut page = merge::<R>(&replies)?;

@@ -15,7 +15,7 @@
 //! could resurrect a row whose tombstone has been written and garbage collected in the meantime. Late read repairs are
 //! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_too_old_for_write_back`]).
 
-use super::moment::Moment;
+use super::dual_instant::DualInstant;
 use super::{Rows, all, decode};
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::{Replies, StoredRow, row_bytes};
@@ -109,17 +109,17 @@ impl Rows {
         sort_key: Vec<u8>,
     ) -> DomainResult<Option<R>> {
         let request = ReadRow { table: R::TABLE, partition_key, sort_key };
-        let mut read_at = Moment::now(&self.env);
+        let mut read_at = DualInstant::now(&self.env);
         let mut replies = self.store.read_row(request.clone()).await?;
         if self.is_too_old_for_write_back(consistency, read_at) {
-            read_at = Moment::now(&self.env);
+            read_at = DualInstant::now(&self.env);
             replies = self.store.read_row(request).await?;
         }
         self.merge_and_repair(consistency, read_at, &replies).await
     }
 
     /// Whether a monotonic read that began at `read_at` is too old to be written back, and so has to be repeated.
-    pub(crate) fn is_too_old_for_write_back(&self, consistency: Consistency, read_at: Moment) -> bool {
+    pub(crate) fn is_too_old_for_write_back(&self, consistency: Consistency, read_at: DualInstant) -> bool {
         consistency == Consistency::Monotonic && read_at.age(&self.env) >= REPAIR_MAX_AGE
     }
 
@@ -128,7 +128,7 @@ impl Rows {
     pub(crate) async fn merge_and_repair<R: Row>(
         &self,
         consistency: Consistency,
-        read_at: Moment,
+        read_at: DualInstant,
         replies: &Replies<StoredRow>,
     ) -> DomainResult<Option<R>> {
         let (row, differ) = merge::<R>(&replies.all)?;
@@ -175,10 +175,10 @@ impl Rows {
                 Ok::<_, DomainError>(row.map(|row| (row, differ || !replies.from_write_quorum)))
             }
         };
-        let mut read_at = Moment::now(&self.env);
+        let mut read_at = DualInstant::now(&self.env);
         let mut found = all(keys.iter().map(read).collect()).await?;
         if self.is_too_old_for_write_back(Consistency::Monotonic, read_at) {
-            read_at = Moment::now(&self.env);
+            read_at = DualInstant::now(&self.env);
             found = all(keys.iter().map(read).collect()).await?;
         }
         let unconfirmed =

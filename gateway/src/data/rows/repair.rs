@@ -2,7 +2,7 @@
 
 use super::{Rows, all};
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::{WRITE_BACK_BYTES, WRITE_BACK_ROWS};
 use hayloft_common::hash::Hash;
@@ -13,7 +13,7 @@ use hayloft_proto::message::table::{RowBytes, WriteMode};
 impl Rows {
     /// Writes a merged row back in the background. This is best effort: it is skipped if too many repairs are running
     /// or the read is too old, and anti-entropy repairs the row later.
-    pub(super) fn repair<R: Row>(&self, read_at: Moment, row: &R) {
+    pub(super) fn repair<R: Row>(&self, read_at: DualInstant, row: &R) {
         let Ok(permit) = self.repairs.clone().try_acquire_owned() else { return };
         let (env, store) = (self.env.clone(), self.store.clone());
         let (place, row) = (placement_hash_of(&row.partition_key()), row_bytes(row));
@@ -35,7 +35,7 @@ impl Rows {
     /// that completes within `REPAIR_MAX_AGE` of the read.
     pub(crate) async fn write_back(
         &self,
-        read_at: Moment,
+        read_at: DualInstant,
         place: Hash,
         rows: Vec<RowBytes>,
     ) -> DomainResult<()> {

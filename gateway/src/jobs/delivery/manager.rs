@@ -4,7 +4,7 @@ use super::options::Options;
 use super::subscription::Subscription;
 use super::throttle::Throttles;
 use super::{supervisor, trim};
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::control::subscribers::{Subscriber, SubscriberKind};
 use crate::data::feed::Shard;
 use crate::data::rows::all;

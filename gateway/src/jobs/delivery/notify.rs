@@ -7,7 +7,7 @@ use super::webhook::{WebhookClient, WebhookError};
 use super::{digest, rejected, waiting_alerts};
 use crate::api::s3::event_record::{self, Message, Source};
 use crate::data::DomainError;
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::feed::{Batch, Gap, Shard};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

@@ -2,7 +2,7 @@
 
 use super::options::Options;
 use super::throttle::Throttles;
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::control::subscribers::Subscriber;
 use crate::data::feed::Shard;
 use crate::data::{Bucket, DomainError, Gateway};

@@ -6,7 +6,7 @@
 
 use super::throttle::{RequestCount, Throttle};
 use super::transition::{can_transition, transition_all};
-use crate::data::control::known::Settings;
+use crate::data::control::cached_settings::Settings;
 use crate::data::{
     Bucket, ClassConversion, DomainError, Gateway, ListVersions, Transition, VersionEntry, VersionName,
     VersionStart,

@@ -7,7 +7,7 @@ use super::job::Job;
 use super::progress::{Amount, Skipped, Stage, Wait};
 use super::space::SpaceBudget;
 use crate::data::rows::decode;
-use crate::data::rows::moment::Moment;
+use crate::data::rows::dual_instant::DualInstant;
 use crate::data::{Conversion, DomainError, DomainResult};
 use crate::jobs::lifecycle::Throttle;
 use futures::future::join_all;
@@ -103,7 +103,7 @@ impl Round<'_> {
         let mut request = ScanRows { generation: job.newest, selection, count_only, from: None };
         let mut total = Amount::default();
         loop {
-            let read_at = Moment::now(job.env);
+            let read_at = DualInstant::now(job.env);
             let mut page = self.page(node, &request).await?;
             let next = page.next.take();
             total.add(Amount { count: page.count, bytes: page.bytes });
@@ -131,7 +131,7 @@ impl Round<'_> {
         reply
     }
 
-    async fn process(&mut self, node: NodeId, read_at: Moment, page: ScanRowsReply) {
+    async fn process(&mut self, node: NodeId, read_at: DualInstant, page: ScanRowsReply) {
         if page.incomplete > 0 {
             let reason = format!("it is resynchronizing {} partitions", page.incomplete);
             self.findings.unscanned.insert(node, reason);
@@ -150,7 +150,7 @@ impl Round<'_> {
         }
     }
 
-    async fn reseal(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    async fn reseal(&mut self, node: NodeId, read_at: DualInstant, rows: Vec<RowBytes>) -> DomainResult<()> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn encrypt(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
+    async fn encrypt(&mut self, node: NodeId, read_at: DualInstant, rows: Vec<RowBytes>) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         let (versions, parts): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.table == TableId::Object);

@@ -1,6 +1,6 @@
 //! The migration state common to all gateways. It is stored in the bucket's settings row, under reserved setting numbers.
 
-use crate::data::control::known::read_record;
+use crate::data::control::cached_settings::read_record;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::MIGRATION_LEASES;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Lists and reads every object version through the first gateway, so that the data before and after an accident can be compared.
 
-use crate::sim::clients::{Failure, Site};
+use crate::sim::clients::{Failure, SimContext};
 use crate::sim::forge::ForgedRow;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
@@ -59,13 +59,13 @@ async fn hash(
 }
 
 /// Builds the catalog of all versions that the operator has not purged. The error names the version that cannot be read.
-pub(super) async fn read(site: &Site, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
-    let listed = site.call(0, |daemon| list(daemon.gateway, site.world.forger.forged_rows())).await;
+pub(super) async fn read(ctx: &SimContext, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
+    let listed = ctx.call(0, |daemon| list(daemon.gateway, ctx.world.forger.forged_rows())).await;
     let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;
     let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
     let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
         let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
-        let hash = site.call(0, |daemon| hash(daemon.gateway, bucket, entry)).await;
+        let hash = ctx.call(0, |daemon| hash(daemon.gateway, bucket, entry)).await;
         let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;
         Ok((name, hash))
     });

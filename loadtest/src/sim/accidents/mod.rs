@@ -18,7 +18,7 @@ mod tests;
 mod writer;
 
 use super::archive::{Archive, BucketClient, YEAR};
-use super::clients::Site;
+use super::clients::SimContext;
 use super::commands::Command;
 use super::feed::OtherStore;
 use super::log::FAULT;
@@ -49,43 +49,43 @@ const DELETED: &str = "deleted";
 const REPLACED: &str = "replaced";
 
 /// Draws accidents for a quiescent cluster, and checks them.
-pub(super) async fn check(site: &Site, store: Option<Arc<OtherStore>>) {
-    let world = &site.world;
-    if world.faults().is_empty()
-        && let Err(error) = run(site, store, &draw::draw(world)).await
+pub(super) async fn check(ctx: &SimContext, store: Option<Arc<OtherStore>>) {
+    let world = &ctx.world;
+    if world.violations().is_empty()
+        && let Err(error) = run(ctx, store, &draw::draw(world)).await
     {
-        world.fault(format!("{error:#}"));
+        world.fail_run(format!("{error:#}"));
     }
 }
 
 /// Fails at the first violation.
-async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]) -> anyhow::Result<()> {
-    let world = &site.world;
+async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Accident]) -> anyhow::Result<()> {
+    let world = &ctx.world;
     // Reset all clocks first: an accident may skew one, and the cluster tolerates only a minority of wrong clocks.
     world.hosts().for_each(|host| restart_with_clock(world, host, 0));
     sleep(2 * RECONNECT_TIME).await;
     // Scrub first, because neither the health status nor a command's safety check can account for undetected corruption.
     if world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host)) {
-        Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(site, 0).await?;
+        Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(ctx, 0).await?;
         sleep(REACTION_TIME).await;
     }
-    let archive = Archive::create(site, "vault", YEAR).await?;
-    let plain = BucketClient::create(site, 0, "plain".into()).await?;
-    let replica = store.map(|store| Replica::start(site, store, [&plain, &archive.client]));
+    let archive = Archive::create(ctx, "vault", YEAR).await?;
+    let plain = BucketClient::create(ctx, 0, "plain".into()).await?;
+    let replica = store.map(|store| Replica::start(ctx, store, [&plain, &archive.client]));
     let mut replica = OptionFuture::from(replica).await.transpose()?;
     let images = images_before_deletion(world, &plain, accidents).await?;
-    let catalog = catalog::read(site, |_| false)
+    let catalog = catalog::read(ctx, |_| false)
         .await
         .map_err(|problem| anyhow::anyhow!("before any accident, {problem}"))?;
     sleep(REACTION_TIME).await;
     let wanted = inventory::wanted(world).await?;
-    let operator = Operator { site, wanted: &wanted, confirmed: Confirmed::default() };
+    let operator = Operator { ctx, wanted: &wanted, confirmed: Confirmed::default() };
     let mut writer = Writer::new(plain.clone());
-    let mut scenario = Scenario { site, operator, archive, plain, images, catalog };
+    let mut scenario = Scenario { ctx, operator, archive, plain, images, catalog };
     replica.as_mut().map(Replica::check).transpose()?;
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
-        site.tally(&format!("accident: {}", accident.name()));
+        ctx.tally(&format!("accident: {}", accident.name()));
         Box::pin(scenario.step(*accident, &mut writer))
             .await
             .map_err(|error| error.context(format!("{accident:?}")))?;
@@ -134,7 +134,7 @@ fn restart_with_clock(world: &World, host: HostId, offset: i64) {
 }
 
 struct Scenario<'a> {
-    site: &'a Site,
+    ctx: &'a SimContext,
     operator: Operator<'a>,
     archive: Archive,
     /// An unversioned bucket.
@@ -146,7 +146,7 @@ struct Scenario<'a> {
 
 impl Scenario<'_> {
     async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
-        let (world, wanted) = (&self.site.world, self.operator.wanted);
+        let (world, wanted) = (&self.ctx.world, self.operator.wanted);
         let before = self.damage(accident)?;
         if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
             writer.forget();
@@ -177,7 +177,7 @@ impl Scenario<'_> {
 
     /// Applies the physical damage of an accident. Returns the data that survives it.
     fn damage(&self, accident: Accident) -> anyhow::Result<Inventory> {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         match accident {
             Accident::Stop(host) => world.crash(host, true, 0),
             Accident::StopOthers(host) => {
@@ -212,7 +212,7 @@ impl Scenario<'_> {
 
     /// Runs the restarts and operator commands that follow the damage of an accident. A refused command is logged and is not an error.
     async fn react(&mut self, accident: Accident) -> anyhow::Result<()> {
-        let (world, operator) = (&self.site.world, &mut self.operator);
+        let (world, operator) = (&self.ctx.world, &mut self.operator);
         match accident {
             Accident::Stop(_) | Accident::StopOthers(_) => {}
             Accident::StartAll => world.hosts().for_each(|host| world.start(host)),
@@ -252,7 +252,7 @@ impl Scenario<'_> {
     }
 
     async fn run_with_wrong_clock(&self, host: HostId) {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         // Skip a cluster that has shrunk to one node: it has no second clock with which to detect the wrong one.
         if world.membership(host).is_some_and(|node| node.cluster().layout().newest().roles.len() == 1) {
             return;
@@ -275,7 +275,7 @@ impl Scenario<'_> {
     async fn check_deleted(&self) -> anyhow::Result<()> {
         let bucket = self.plain.bucket.clone();
         let head = self
-            .site
+            .ctx
             .call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, DELETED, None).await });
         anyhow::ensure!(self.has_confirmed_loss() || head.await.is_err(), "a deleted object has come back");
         Ok(())
@@ -285,8 +285,8 @@ impl Scenario<'_> {
         if self.operator.health().await?.status != HealthStatus::Healthy {
             return Ok(());
         }
-        self.site.tally("accident: healthy afterwards");
-        let violation = match catalog::read(self.site, |version| self.operator.has_purged(version)).await {
+        self.ctx.tally("accident: healthy afterwards");
+        let violation = match catalog::read(self.ctx, |version| self.operator.has_purged(version)).await {
             Err(problem) => Some(problem),
             Ok(_) if self.has_confirmed_loss() => None,
             Ok(mut now) => writer.take_from(&mut now).err().or_else(|| {

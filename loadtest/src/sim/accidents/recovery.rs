@@ -4,7 +4,7 @@
 
 use super::inventory::{Inventory, LiveVersions};
 use crate::sim::admin::{AdminClient, AdminFailure};
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::commands::Command;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
@@ -41,7 +41,7 @@ pub(super) struct Confirmed {
 }
 
 pub(super) struct Operator<'a> {
-    pub(super) site: &'a Site,
+    pub(super) ctx: &'a SimContext,
     pub(super) wanted: &'a LiveVersions,
     pub(super) confirmed: Confirmed,
 }
@@ -53,7 +53,7 @@ fn quoted_commands(text: &str) -> impl Iterator<Item = &str> {
 
 impl<'a> Operator<'a> {
     fn world(&self) -> &'a World {
-        &self.site.world
+        &self.ctx.world
     }
 
     fn admin(&self) -> AdminClient<'a> {
@@ -143,23 +143,23 @@ impl<'a> Operator<'a> {
             }
             ["layout", "skip-dead-nodes", ..] => self.skip_accepting_loss().await?,
             _ => {
-                self.site.tally(&format!("operator: advice not simulated: {line}"));
+                self.ctx.tally(&format!("operator: advice not simulated: {line}"));
                 return Ok(());
             }
         }
-        self.site.tally("operator: advice followed");
+        self.ctx.tally("operator: advice followed");
         Ok(())
     }
 
     pub(super) async fn run(&mut self, command: Command) -> Result<(), AdminFailure> {
-        let Command::Purge(block) = command else { return command.run(self.site, 0).await };
+        let Command::Purge(block) = command else { return command.run(self.ctx, 0).await };
         let (world, layout) = (self.world(), self.layout()?);
         let unreachable = self.unreachable();
         let is_abandoned = |host: HostId| {
             unreachable.contains(&host) && !layout.newest().roles.contains_key(&world.id(host))
         };
         let before = Inventory::take(world, self.wanted).map(|all| all.without(is_abandoned));
-        let result = command.run(self.site, 0).await;
+        let result = command.run(self.ctx, 0).await;
         // Record the loss even if the purge failed, because it may already have deleted some of the versions.
         if !before.is_ok_and(|members| members.can_rebuild(&block)) {
             self.confirmed.blocks.insert(block);
@@ -212,7 +212,7 @@ impl<'a> Operator<'a> {
             }
             other => other?,
         }
-        self.site.tally("operator: RemoveMachine done");
+        self.ctx.tally("operator: RemoveMachine done");
         world.set_host_status(host, HostStatus::Removed);
         Ok(())
     }

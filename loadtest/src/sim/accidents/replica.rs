@@ -4,14 +4,14 @@
 //! change or disappear.
 
 use crate::sim::archive::BucketClient;
-use crate::sim::clients::{Failure, Site};
+use crate::sim::clients::{Failure, SimContext};
 use crate::sim::feed::{OtherStore, replicate};
 use hayloft_common::id::BucketId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) struct Replica {
-    site: Site,
+    ctx: SimContext,
     store: Arc<OtherStore>,
     buckets: Vec<BucketId>,
     /// The keys of the workload's bucket, which has checks of its own.
@@ -22,20 +22,20 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) async fn start(
-        site: &Site,
+        ctx: &SimContext,
         store: Arc<OtherStore>,
         clients: [&BucketClient; 2],
     ) -> Result<Self, Failure> {
-        let (buckets, ignored) = (clients.map(|client| client.bucket.id()).into(), site.journal.keys());
-        let replica = Self { site: site.clone(), store, buckets, ignored, copies: BTreeMap::new() };
+        let (buckets, ignored) = (clients.map(|client| client.bucket.id()).into(), ctx.journal.keys());
+        let replica = Self { ctx: ctx.clone(), store, buckets, ignored, copies: BTreeMap::new() };
         replica.compare().await.map(|()| replica)
     }
 
     /// Triggers a full comparison of each bucket with the replica, by setting replication rules that name a new target.
     pub(super) async fn compare(&self) -> Result<(), Failure> {
         for &bucket in &self.buckets {
-            let target = format!("offsite{}", self.site.history.generation());
-            self.site.call(0, |daemon| async move { replicate(&daemon, bucket, &target).await }).await?;
+            let target = format!("offsite{}", self.ctx.history.generation());
+            self.ctx.call(0, |daemon| async move { replicate(&daemon, bucket, &target).await }).await?;
         }
         Ok(())
     }

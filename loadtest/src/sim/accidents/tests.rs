@@ -2,7 +2,7 @@
 
 use super::{Accident, run};
 use crate::sim::admin::AdminClient;
-use crate::sim::clients::{BUCKET, Site};
+use crate::sim::clients::{BUCKET, SimContext};
 use crate::sim::commands::Command;
 use crate::sim::feed::Consumers;
 use crate::sim::inspect;
@@ -20,22 +20,22 @@ use tokio::time::sleep;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
 /// Runs `test` on three nodes that hold [`KEYS`].
-fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(Site) -> F) -> T {
+fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(SimContext) -> F) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.workers.tombstone_delay) =
             (None, false, Duration::from_secs(1));
     };
-    QuietCluster::with(change).bug(bug).run(|site| async move {
+    QuietCluster::with(change).bug(bug).run(|ctx| async move {
         for key in KEYS {
-            put(&site, 0, key, 100, None, Duration::ZERO).await.unwrap();
+            put(&ctx, 0, key, 100, None, Duration::ZERO).await.unwrap();
         }
         sleep(MINUTE).await;
-        test(site).await
+        test(ctx).await
     })
 }
 
-async fn count_readable(site: &Site) -> usize {
-    let gateway = site.world.running_gateway(0).unwrap().gateway;
+async fn count_readable(ctx: &SimContext) -> usize {
+    let gateway = ctx.world.running_gateway(0).unwrap().gateway;
     let bucket = gateway.control.resolve(BUCKET).await.unwrap();
     let mut count = 0;
     for key in KEYS {
@@ -69,45 +69,45 @@ fn nodes_in_layout_of(world: &World, host: HostId) -> usize {
 fn a_forced_layout_at_one_host_leaves_the_healthy_nodes_and_their_gateway_alone() {
     // The gateway is nearest to node 0, whose reply arrives first after a restart.
     for forced in [0, 2] {
-        with_objects(None, |site| async move {
-            let world = &site.world;
+        with_objects(None, |ctx| async move {
+            let world = &ctx.world;
             force(world, forced).await;
             restart(world, GATEWAY).await;
             assert_eq!(nodes_in_layout_of(world, GATEWAY), 3);
             assert!(world.storage_hosts().all(|host| keeps_all_partitions(world, host)));
             world.crash(forced, true, 0);
-            assert_eq!(count_readable(&site).await, KEYS.len());
+            assert_eq!(count_readable(&ctx).await, KEYS.len());
         });
     }
 }
 
 #[test]
 fn a_forced_survivor_serves_and_the_abandoned_nodes_keep_their_data() {
-    with_objects(None, |site| async move {
-        let world = &site.world;
+    with_objects(None, |ctx| async move {
+        let world = &ctx.world;
         world.crash(1, true, 0);
         world.crash(2, true, 0);
         force(world, 0).await;
-        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&site).await), (1, KEYS.len()));
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&ctx).await), (1, KEYS.len()));
         restart(world, 1).await;
         restart(world, GATEWAY).await;
-        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&site).await), (1, KEYS.len()));
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&ctx).await), (1, KEYS.len()));
         assert!(keeps_all_partitions(world, 1));
     });
 }
 
 #[test]
 fn nodes_that_follow_any_forced_layout_drop_their_partitions() {
-    with_objects(Some(Bug::FollowsForcedLayout), |site| async move {
-        force(&site.world, 2).await;
-        assert!(!keeps_all_partitions(&site.world, 0));
+    with_objects(Some(Bug::FollowsForcedLayout), |ctx| async move {
+        force(&ctx.world, 2).await;
+        assert!(!keeps_all_partitions(&ctx.world, 0));
     });
 }
 
 /// How many deleted objects are readable after node 1 was rolled back to before their deletion.
 fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
-    with_objects(bug, |site| async move {
-        let world = &site.world;
+    with_objects(bug, |ctx| async move {
+        let world = &ctx.world;
         world.crash(1, true, 0);
         let snapshot = world.image(1);
         restart(world, 1).await;
@@ -128,7 +128,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
         sleep(10 * MINUTE).await;
         assert!(keeps_all_partitions(world, 1), "the node must serve all partitions again");
         world.crash(2, true, 0);
-        count_readable(&site).await
+        count_readable(&ctx).await
     })
 }
 
@@ -144,8 +144,8 @@ fn a_rolled_back_node_does_not_bring_deleted_objects_back() {
 /// Whether any member confirms a future time while node 2 is down, and the clocks of node 1 and the gateway are ahead.
 fn confirms_the_future(bug: Option<Bug>) -> bool {
     const AHEAD: i64 = 400 * 86_400_000_000;
-    with_objects(bug, |site| async move {
-        let world = &site.world;
+    with_objects(bug, |ctx| async move {
+        let world = &ctx.world;
         world.hosts().for_each(|host| world.crash(host, true, 0));
         for host in [1, GATEWAY] {
             world.set_clock(host, AHEAD);
@@ -174,13 +174,13 @@ fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Acc
         knobs.feed = None;
         change(knobs);
     };
-    QuietCluster::with(change).bug(bug).run(|site| async move {
-        for key in site.keys() {
-            assert!(site.put("t", 0, &key, BLOCK as u64, 0).await);
+    QuietCluster::with(change).bug(bug).run(|ctx| async move {
+        for key in ctx.keys() {
+            assert!(ctx.put("t", 0, &key, BLOCK as u64, 0).await);
         }
         sleep(MINUTE).await;
-        let store = Consumers::start(&site).await.unwrap().and_then(|consumers| consumers.store());
-        Box::pin(run(&site, store, accidents)).await.err().map(|error| format!("{error:#}"))
+        let store = Consumers::start(&ctx).await.unwrap().and_then(|consumers| consumers.store());
+        Box::pin(run(&ctx, store, accidents)).await.err().map(|error| format!("{error:#}"))
     })
 }
 
@@ -299,9 +299,9 @@ fn a_forced_survivor_that_lacks_partitions_is_healthy_only_if_what_it_lists_can_
 
 #[test]
 fn a_first_layout_is_refused_on_disks_whose_metadata_was_lost() {
-    with_objects(None, |site| async move {
-        let (world, admin) = (&site.world, AdminClient { world: &site.world, gateway: 0 });
-        put(&site, 0, "block", BLOCK, None, Duration::ZERO).await.unwrap();
+    with_objects(None, |ctx| async move {
+        let (world, admin) = (&ctx.world, AdminClient { world: &ctx.world, gateway: 0 });
+        put(&ctx, 0, "block", BLOCK, None, Duration::ZERO).await.unwrap();
         world.hosts().for_each(|host| world.crash(host, true, 0));
         world.storage_hosts().for_each(|host| world.wipe_metadata_and_mirror(host));
         world.hosts().for_each(|host| world.start(host));
@@ -342,9 +342,9 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
     let coded = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.redundancy) = (None, false, Redundancy::Coding);
     };
-    QuietCluster::with(coded).run(|site| async move {
-        let world = &site.world;
-        assert!(site.put("t", 0, "key", BLOCK as u64, 0).await);
+    QuietCluster::with(coded).run(|ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.put("t", 0, "key", BLOCK as u64, 0).await);
         sleep(2 * MINUTE).await;
         world.crash(1, true, 0);
         world.crash(2, true, 0);
@@ -355,21 +355,21 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
         restart(world, 1).await;
         let index = inspect::index(&*world.node(0).unwrap().rows.engine.snapshot()).unwrap();
         let purge = Command::Purge(index.into_keys().next().unwrap());
-        let refusal = purge.run(&site, 0).await.unwrap_err();
+        let refusal = purge.run(&ctx, 0).await.unwrap_err();
         assert!(refusal.to_string().contains("can be read"), "{refusal}");
 
         world.crash(1, true, 0);
         (0..world.knobs.disks).for_each(|disk| world.new_disk(1, disk));
         world.wipe_metadata_and_mirror(1);
         restart(world, 1).await;
-        purge.run(&site, 0).await.unwrap();
+        purge.run(&ctx, 0).await.unwrap();
     });
 }
 
 #[test]
 fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
-    with_objects(None, |site| async move {
-        let world = &site.world;
+    with_objects(None, |ctx| async move {
+        let world = &ctx.world;
         world.crash(0, true, 0);
         world.wipe_metadata_and_mirror(0);
         restart(world, 0).await;

@@ -5,7 +5,7 @@
 //! uses. Tampering with other rows is detected by the reads of the workloads and of the `marked` module.
 
 use super::marked::{self, Phase, ensure_bucket, ensure_key, retry_set_up};
-use crate::sim::clients::{Failure, Site};
+use crate::sim::clients::{Failure, SimContext};
 use crate::sim::forge::{ForgedRow, plain_object};
 use crate::sim::log::FAULT;
 use crate::sim::options::Dishonesty;
@@ -37,10 +37,10 @@ const PUBLIC_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"A
 const PUBLIC_ACL: &str = r#"{"Canned":"public-read-write"}"#;
 const STAMP: Stamp = Stamp { micros: MAX_MICROS / 2, writer: 0 };
 
-pub(super) async fn set_up(site: &Site) -> anyhow::Result<()> {
-    if site.world.knobs.encryption.dishonesty != Dishonesty::Off {
-        let (marked, target) = retry_set_up(site, make_targets).await?;
-        site.world.forger.set_forged_rows(forged_rows(marked, &target)?);
+pub(super) async fn set_up(ctx: &SimContext) -> anyhow::Result<()> {
+    if ctx.world.knobs.encryption.dishonesty != Dishonesty::Off {
+        let (marked, target) = retry_set_up(ctx, make_targets).await?;
+        ctx.world.forger.set_forged_rows(forged_rows(marked, &target)?);
     }
     Ok(())
 }
@@ -91,16 +91,16 @@ fn forged_rows(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<ForgedRo
 }
 
 /// Lets the node forge its replies, and in some runs its tables.
-pub(super) fn start(site: &Site) {
-    site.world.forger.set_active(true);
-    if site.world.knobs.encryption.dishonesty == Dishonesty::Tables {
-        site.world.spawn_round_task("forge rows", store_forged_rows(site.clone()));
+pub(super) fn start(ctx: &SimContext) {
+    ctx.world.forger.set_active(true);
+    if ctx.world.knobs.encryption.dishonesty == Dishonesty::Tables {
+        ctx.world.spawn_round_task("forge rows", store_forged_rows(ctx.clone()));
     }
 }
 
 /// Writes the forged rows into the partitions that the node holds. Anti-entropy then copies them to honest nodes.
-pub(super) async fn store_forged_rows(site: Site) {
-    let world = &site.world;
+pub(super) async fn store_forged_rows(ctx: SimContext) {
+    let world = &ctx.world;
     let host = world.knobs.encryption.forger;
     let Some(node) = world.node(host) else { return };
     for ForgedRow { place, row } in world.forger.forged_rows() {
@@ -113,7 +113,7 @@ pub(super) async fn store_forged_rows(site: Site) {
             world
                 .log
                 .event(FAULT, format!("{} stores a forged {} row", world.name(host), place.table.name()));
-            site.tally("forgery: stored");
+            ctx.tally("forgery: stored");
         }
     }
 }
@@ -189,25 +189,27 @@ async fn takes_effect(daemon: RunningGateway, probe: Probe) -> Result<bool, Doma
 }
 
 /// Tries to use each forged row through a gateway.
-pub(super) async fn check_forged_rows(site: &Site, gateway: usize, phase: Phase) {
-    let world = &site.world;
+pub(super) async fn check_forged_rows(ctx: &SimContext, gateway: usize, phase: Phase) {
+    let world = &ctx.world;
     let dishonesty = world.knobs.encryption.dishonesty;
     if dishonesty == Dishonesty::Off {
         return;
     }
-    let probe = |probe: Probe| site.call(gateway, move |daemon| takes_effect(daemon, probe));
+    let probe = |probe: Probe| ctx.call(gateway, move |daemon| takes_effect(daemon, probe));
     let results = futures::future::join_all(PROBES.map(probe)).await;
     for (probe, result) in PROBES.into_iter().zip(results) {
         match result {
-            Ok(true) => world.fault(format!("E4: an invention took effect at gateway {gateway}: {probe:?}")),
-            Ok(false) => site.tally("forgery: without effect"),
+            Ok(true) => {
+                world.fail_run(format!("E4: an invention took effect at gateway {gateway}: {probe:?}"))
+            }
+            Ok(false) => ctx.tally("forgery: without effect"),
             // This error is expected: anti-entropy has copied the forged row to honest nodes, so no replica has a valid one.
             Err(Failure::Domain(DomainError::Damaged { .. })) if dishonesty == Dishonesty::Tables => {
-                site.tally("forgery: reported as damaged");
+                ctx.tally("forgery: reported as damaged");
             }
             Err(_) if phase == Phase::Faults => {}
             Err(failure) => {
-                world.fault(format!(
+                world.fail_run(format!(
                     "gateway {gateway}: the probe {probe:?} fails on a quiescent cluster: {failure}"
                 ));
             }
@@ -217,8 +219,8 @@ pub(super) async fn check_forged_rows(site: &Site, gateway: usize, phase: Phase)
 
 /// Checks that every gateway rejects a forged row and reports the dishonest node. Each gateway calls that node directly, because a normal read may
 /// prefer other replicas.
-pub(super) async fn check_forger_reported(site: &Site) {
-    let world = &site.world;
+pub(super) async fn check_forger_reported(ctx: &SimContext) {
+    let world = &ctx.world;
     let (host, forged_rows) = (world.knobs.encryption.forger, world.forger.forged_rows());
     let Some(forged_row) = forged_rows.first().filter(|_| world.host_status(host) == HostStatus::Member)
     else {
@@ -235,8 +237,8 @@ pub(super) async fn check_forger_reported(site: &Site) {
             (reply, cluster.rejections().contains_key(&node))
         });
         match response.await {
-            Some((Err(RpcError::RejectedRow { .. }), true)) => site.tally("forgery: node is reported"),
-            other => world.fault(format!(
+            Some((Err(RpcError::RejectedRow { .. }), true)) => ctx.tally("forgery: node is reported"),
+            other => world.fail_run(format!(
                 "E4: {} must reject a row of {} and report that node, but: {other:?}",
                 world.name(gateway),
                 world.name(host)
@@ -258,7 +260,11 @@ pub(super) fn check_honest_nodes(world: &World) {
         let is_early =
             knobs.mode.changes_keys() && matches!(rejections.last.reason, Rejection::UnknownGeneration(_));
         if Some(node) != forger && !is_early {
-            world.fault(format!("a gateway reports the honest node {}: {}", node.short(), rejections.last));
+            world.fail_run(format!(
+                "a gateway reports the honest node {}: {}",
+                node.short(),
+                rejections.last
+            ));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! production code.
 
 use super::marked;
-use crate::sim::clients::{BUCKET, Site};
+use crate::sim::clients::{BUCKET, SimContext};
 use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::any;
 use crate::sim::log::FAULT;
@@ -31,17 +31,17 @@ async fn pause(random: &mut StdRng, max_ms: u64) {
 
 /// Publishes one or two new keys, and then crashes a few hosts. The extra crashes are needed because resealing usually continues after the round's
 /// regular faults have ended.
-pub(super) async fn change(site: Site) {
-    let world = &site.world;
+pub(super) async fn change(ctx: SimContext) {
+    let world = &ctx.world;
     let random = &mut world.rng("key change");
     pause(random, world.knobs.seconds * 500).await;
-    let generation = publish(&site, random).await;
+    let generation = publish(&ctx, random).await;
     if random.random_bool(0.5) {
         crash_at_retirement(world, random, generation);
     }
     if random.random_bool(0.3) {
         pause(random, LONGEST_PAUSE_MS).await;
-        publish(&site, random).await;
+        publish(&ctx, random).await;
     }
     for _ in 0..random.random_range(0..=3) {
         pause(random, LONGEST_PAUSE_MS).await;
@@ -54,8 +54,8 @@ pub(super) async fn change(site: Site) {
 
 /// Starts a key generation at one member, and returns once a gateway has saved it. That member's roster may be outdated, as when two operators rotate
 /// at once.
-async fn publish(site: &Site, random: &mut StdRng) -> Generation {
-    let world = &site.world;
+async fn publish(ctx: &SimContext, random: &mut StdRng) -> Generation {
+    let world = &ctx.world;
     loop {
         if let Some(host) = any(random, &world.hosts_that_are(HostStatus::Member))
             && let Some(generation) = start_generation(world, host).await
@@ -63,7 +63,7 @@ async fn publish(site: &Site, random: &mut StdRng) -> Generation {
             // Wait for a gateway to save the key, because faults can destroy a storage node permanently but never a gateway.
             while !world.is_gone(host) {
                 if world.gateway_hosts().any(|gateway| has_saved(world, gateway, generation)) {
-                    site.tally("keys: published");
+                    ctx.tally("keys: published");
                     return generation;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -84,7 +84,7 @@ async fn start_generation(world: &World, host: HostId) -> Option<Generation> {
     let state = match learned {
         Ok(roster) => roster.key_state(),
         Err(error) => {
-            world.fault(format!("{} rejects a new key: {error}", world.name(host)));
+            world.fail_run(format!("{} rejects a new key: {error}", world.name(host)));
             return None;
         }
     };
@@ -131,17 +131,17 @@ fn final_generation(world: &World) -> Option<Generation> {
 
 /// Waits until the old keys are retired, and checks that no replica holds a row that needs them. Then waits until all blocks are encrypted. The later
 /// convergence checks verify that no plaintext block remains.
-pub(super) async fn finish(site: &Site) -> anyhow::Result<()> {
-    let world = &site.world;
+pub(super) async fn finish(ctx: &SimContext) -> anyhow::Result<()> {
+    let world = &ctx.world;
     // No key is retired while the layout changes.
     anyhow::ensure!(operator::finish(world, COMPLETION_TIMEOUT).await, "the layout did not stabilize");
     let generation = wait_for_retirement(world).await?;
     world.log.event(FAULT, format!("the keys before generation {generation} are retired"));
-    site.tally("keys: retired");
+    ctx.tally("keys: retired");
     let remaining = inspect::rows_of_other_generations(world, generation)?;
     anyhow::ensure!(remaining.is_empty(), "E5: the old keys are retired, but {}", remaining.join("; "));
     faults::heal(world);
-    wait_for_block_encryption(site).await
+    wait_for_block_encryption(ctx).await
 }
 
 async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
@@ -168,8 +168,8 @@ fn progress(world: &World) -> Vec<Progress> {
 
 /// Waits until all blocks are encrypted. Open multipart uploads with plaintext parts block the conversion. If a gateway reports such uploads, they
 /// are aborted, as an operator would do.
-async fn wait_for_block_encryption(site: &Site) -> anyhow::Result<()> {
-    let world = &site.world;
+async fn wait_for_block_encryption(ctx: &SimContext) -> anyhow::Result<()> {
+    let world = &ctx.world;
     let (end, mut has_aborted) = (world.log.now() + COMPLETION_TIMEOUT, false);
     loop {
         let progress = progress(world);
@@ -179,7 +179,7 @@ async fn wait_for_block_encryption(site: &Site) -> anyhow::Result<()> {
         anyhow::ensure!(world.log.now() < end, "progress {progress:?}");
         let mut waits = progress.iter().flat_map(|progress| &progress.waiting);
         if waits.any(|wait| matches!(wait, Wait::Uploads { .. })) {
-            site.count("abort of open uploads", &site.call(0, abort_uploads).await);
+            ctx.count("abort of open uploads", &ctx.call(0, abort_uploads).await);
             has_aborted = true;
             for daemon in running_gateways(world) {
                 daemon.resealer.check_now();
@@ -188,7 +188,7 @@ async fn wait_for_block_encryption(site: &Site) -> anyhow::Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     world.log.event(FAULT, "all blocks are encrypted");
-    if has_aborted { marked::retry_set_up(site, marked::store_uploads).await } else { Ok(()) }
+    if has_aborted { marked::retry_set_up(ctx, marked::store_uploads).await } else { Ok(()) }
 }
 
 async fn abort_uploads(daemon: RunningGateway) -> Result<(), DomainError> {

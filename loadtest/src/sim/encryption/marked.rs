@@ -3,7 +3,7 @@
 //! The data has its own buckets. It is never deleted and always rewritten with the same content, so every read can be checked exactly. It also fills
 //! the tables that the workloads do not use, so that key rotation is tested on those tables too.
 
-use crate::sim::clients::{Failure, Site};
+use crate::sim::clients::{Failure, SimContext};
 use crate::sim::k2v::as_domain;
 use crate::sim::knobs::rng;
 use crate::sim::scan::Needle;
@@ -139,17 +139,17 @@ pub(super) async fn retry_set_up<
     T: Send + 'static,
     F: Future<Output = Result<T, DomainError>> + Send + 'static,
 >(
-    site: &Site,
+    ctx: &SimContext,
     step: fn(RunningGateway) -> F,
 ) -> anyhow::Result<T> {
     let mut attempts = 1;
     loop {
-        match site.call(0, step).await {
+        match ctx.call(0, step).await {
             Ok(done) => return Ok(done),
             Err(failure) if attempts == SET_UP_ATTEMPTS => {
                 anyhow::bail!("cannot store the marked data: {failure}")
             }
-            Err(failure) => site.world.log.event("t", format!("no marked data yet: {failure}")),
+            Err(failure) => ctx.world.log.event("t", format!("no marked data yet: {failure}")),
         }
         attempts += 1;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -173,14 +173,14 @@ pub(super) async fn ensure_key(daemon: &RunningGateway, id: &KeyId, secret: &str
     }
 }
 
-pub(super) async fn store(site: &Site) -> anyhow::Result<()> {
-    retry_set_up(site, store_records).await?;
-    if site.world.knobs.feed.is_some() {
-        retry_set_up(site, open_feed).await?;
+pub(super) async fn store(ctx: &SimContext) -> anyhow::Result<()> {
+    retry_set_up(ctx, store_records).await?;
+    if ctx.world.knobs.feed.is_some() {
+        retry_set_up(ctx, open_feed).await?;
     }
-    retry_set_up(site, store_objects).await?;
-    retry_set_up(site, store_uploads).await?;
-    retry_set_up(site, overwrite_if_match).await
+    retry_set_up(ctx, store_objects).await?;
+    retry_set_up(ctx, store_uploads).await?;
+    retry_set_up(ctx, overwrite_if_match).await
 }
 
 async fn store_records(daemon: RunningGateway) -> Result<(), DomainError> {
@@ -258,14 +258,14 @@ async fn overwrite_if_match(daemon: RunningGateway) -> Result<(), DomainError> {
 }
 
 /// Writes marked data under faults, so that retries and repairs handle it too.
-pub(super) async fn rewrite(site: &Site, gateway: usize) {
-    site.count("marked put", &site.call(gateway, overwrite_if_match).await);
+pub(super) async fn rewrite(ctx: &SimContext, gateway: usize) {
+    ctx.count("marked put", &ctx.call(gateway, overwrite_if_match).await);
 }
 
 /// Reads all marked data through a gateway.
-pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
-    let read = site.call(gateway, read_all).await;
-    site.count("marked read", &read);
+pub(super) async fn check(ctx: &SimContext, gateway: usize, phase: Phase) {
+    let read = ctx.call(gateway, read_all).await;
+    ctx.count("marked read", &read);
     let mismatches = match read {
         Ok(mismatches) => mismatches,
         Err(Failure::Domain(
@@ -275,13 +275,14 @@ pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
         )) => vec![error.to_string()],
         Err(_) if phase == Phase::Faults => Vec::new(),
         Err(failure) => {
-            return site.world.fault(format!(
+            return ctx.world.fail_run(format!(
                 "gateway {gateway} cannot read the marked data on a quiescent cluster: {failure}"
             ));
         }
     };
     for what in mismatches {
-        site.world.fault(format!("gateway {gateway} read marked data that is not what was written: {what}"));
+        ctx.world
+            .fail_run(format!("gateway {gateway} read marked data that is not what was written: {what}"));
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The final reads of the run then go through the new gateways.
 
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::world::{HostStatus, World};
@@ -15,22 +15,22 @@ use std::time::Duration;
 /// The time allowed for a new gateway to connect to all nodes, through bridges if necessary.
 const CONNECT_TIME: Duration = Duration::from_secs(30);
 
-pub(super) async fn replace_gateways(site: &Site) {
-    let world = &site.world;
+pub(super) async fn replace_gateways(ctx: &SimContext) {
+    let world = &ctx.world;
     world.log.event(FAULT, "all gateways are destroyed, and recovered with the recovery key");
     for host in world.gateway_hosts() {
         world.crash(host, true, 0);
     }
     for host in world.gateway_hosts() {
         if let Err(error) = replace_gateway(world, host) {
-            return world.fault(format!("E3: no gateway can be recovered: {error:#}"));
+            return world.fail_run(format!("E3: no gateway can be recovered: {error:#}"));
         }
     }
     for host in world.gateway_hosts() {
         world.start(host);
     }
     tokio::time::sleep(CONNECT_TIME).await;
-    site.tally("recovery: gateways replaced");
+    ctx.tally("recovery: gateways replaced");
 }
 
 /// Gives a stopped gateway a new identity key, and a roster (the signed member list) that includes this key.
@@ -38,7 +38,9 @@ pub(in crate::sim) fn replace_gateway(world: &World, host: HostId) -> anyhow::Re
     world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
     let mut roster = Roster::new(world.authority());
     for node in world.storage_hosts().filter(|node| world.host_status(*node) == HostStatus::Member) {
-        if let Some(node_roster) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
+        if let Some(node_roster) =
+            world.membership(node).and_then(|node| node.cluster().pool().trust().roster())
+        {
             roster = roster.merged(&node_roster.encode())?;
         }
     }

@@ -20,13 +20,13 @@ pub(super) fn watch_network(world: &World) {
 
 pub(super) fn check(world: &World) {
     for found in world.network.found() {
-        world.fault(format!("E1: {found} was sent to a storage node"));
+        world.fail_run(format!("E1: {found} was sent to a storage node"));
     }
     for host in world.storage_hosts() {
         let name = world.name(host);
         match stored_on(world, host) {
-            Ok(found) => found.iter().for_each(|found| world.fault(format!("E1: {name} stores {found}"))),
-            Err(error) => world.fault(format!("the disks of {name} cannot be scanned: {error:#}")),
+            Ok(found) => found.iter().for_each(|found| world.fail_run(format!("E1: {name} stores {found}"))),
+            Err(error) => world.fail_run(format!("the disks of {name} cannot be scanned: {error:#}")),
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) use journal::{Intent, Journal, Response};
 pub(super) use other_store::OtherStore;
 pub(super) use targets::replicate;
 
-use super::clients::{BUCKET, Failure, Site};
+use super::clients::{BUCKET, Failure, SimContext};
 use super::knobs::{FeedKnobs, Trimming};
 use crate::check::Violation;
 use anyhow::Context as _;
@@ -52,16 +52,15 @@ pub(super) struct Consumers {
 
 impl Consumers {
     /// Starts the consumers that the seed has drawn, before any fault. `None` in a run without a feed.
-    pub(super) async fn start(site: &Site) -> anyhow::Result<Option<Self>> {
-        let Some(knobs) = site.world.knobs.feed else { return Ok(None) };
-        Self::start_with(site, knobs).await.map(Some)
+    pub(super) async fn start(ctx: &SimContext) -> anyhow::Result<Option<Self>> {
+        let Some(knobs) = ctx.world.knobs.feed else { return Ok(None) };
+        Self::start_with(ctx, knobs).await.map(Some)
     }
 
-    pub(super) async fn start_with(site: &Site, knobs: FeedKnobs) -> anyhow::Result<Self> {
-        let world = &site.world;
+    pub(super) async fn start_with(ctx: &SimContext, knobs: FeedKnobs) -> anyhow::Result<Self> {
+        let world = &ctx.world;
         let daemon = world.running_gateway(0).context("the first gateway is down")?;
-        let shared =
-            Arc::new(Shared::new(site.clone(), knobs, daemon.gateway.control.resolve(BUCKET).await?));
+        let shared = Arc::new(Shared::new(ctx.clone(), knobs, daemon.gateway.control.resolve(BUCKET).await?));
         world.on_gateway_start(move |daemon| daemon.gateway.feed.set_fence_delay(knobs.fence_delay));
         let (targets, mut tasks) = Targets::start(&shared).await?;
         let mut readers = Vec::new();
@@ -109,14 +108,14 @@ impl Consumers {
 
     /// Runs all checks, on a cluster that has converged. The final writes of the round began at `final_start`.
     pub(super) async fn check(&self, final_start: Duration) {
-        let site = &self.shared.site;
+        let ctx = &self.shared.ctx;
         match self.violations(final_start).await {
             Ok(found) => {
                 for violation in found.iter().flat_map(|of_one_kind| of_one_kind.iter().take(MAX_REPORTED)) {
                     self.shared.record_violation(violation.clone());
                 }
             }
-            Err(error) => site.world.fault(format!("{error:#}")),
+            Err(error) => ctx.world.fail_run(format!("{error:#}")),
         }
     }
 
@@ -127,7 +126,7 @@ impl Consumers {
         let unnoticed = Waiter::check(&self.waiters, final_start).await;
         trimming::check(&self.shared).await?;
         let events = self.shared.events();
-        Ok(self.shared.site.journal.read(|writes| {
+        Ok(self.shared.ctx.journal.read(|writes| {
             let last =
                 objects.iter().filter_map(|(key, now)| check::wrong_last_event(writes, &events, key, now));
             let (incorrect, misordered) =
@@ -153,12 +152,12 @@ impl Consumers {
 
     /// The current object of every key that was written.
     async fn objects(&self) -> anyhow::Result<BTreeMap<String, Current>> {
-        let site = &self.shared.site;
+        let ctx = &self.shared.ctx;
         let mut objects = BTreeMap::new();
-        for key in site.journal.keys() {
+        for key in ctx.journal.keys() {
             let (bucket, name) = (self.shared.bucket.clone(), key.clone());
             let head =
-                site.call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, &name, None).await });
+                ctx.call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, &name, None).await });
             let current = match head.await {
                 Ok(head) => Some((head.version.size, head.version.etag)),
                 Err(Failure::Domain(DomainError::NoSuchKey { .. })) => None,

@@ -61,7 +61,7 @@ fn outage() -> DomainError {
 
 impl OtherStore {
     pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
-        let mut random = shared.site.world.rng("other store");
+        let mut random = shared.ctx.world.rng("other store");
         let failure_rate = [0.0, 0.1, 0.5][random.random_range(0..3)];
         let state = State { random, failure_rate, keys: BTreeMap::new(), connections: 0, next_upload: None };
         Arc::new(Self { shared, state: Mutex::new(state) })
@@ -131,21 +131,25 @@ impl Connection {
         let shared = &self.store.shared;
         self.call(|state| {
             shared.log("copy", format!("[{key}] becomes {:?} by {}", current(object.as_ref()), self.number));
-            shared.site.tally(if object.is_some() { "replication: put" } else { "replication: delete" });
+            shared.ctx.tally(if object.is_some() { "replication: put" } else { "replication: delete" });
             let entry = state.keys.entry(key.to_owned()).or_default();
             let follows_another =
                 entry.last_caller.replace(self.number).is_some_and(|last| last != self.number);
             entry.overtaken = follows_another.then(|| current(entry.object.as_ref()));
             entry.object = object;
             if let Some(head) = &mut entry.object {
-                head.version.modified_ms = shared.site.world.tester.wall_millis();
+                head.version.modified_ms = shared.ctx.world.tester.wall_millis();
             }
         })
         .await
     }
 
     fn unexpected<T>(&self, call: &str) -> Result<T, DomainError> {
-        self.store.shared.site.world.fault(format!("replication called `{call}`, which the simulator lacks"));
+        self.store
+            .shared
+            .ctx
+            .world
+            .fail_run(format!("replication called `{call}`, which the simulator lacks"));
         Err(outage())
     }
 }
@@ -169,7 +173,7 @@ impl RemoteBucket for Connection {
             sent += piece.len() as u64;
         }
         if sent != size {
-            self.store.shared.site.record_violation(key, format!("replication sent {sent} of {size} bytes"));
+            self.store.shared.ctx.record_violation(key, format!("replication sent {sent} of {size} bytes"));
         }
         let delay = self.store.state.lock().next_upload.take();
         tokio::time::sleep(delay.unwrap_or_default()).await;

@@ -59,7 +59,7 @@ impl Reader {
 
     pub(super) async fn run(self: Arc<Self>) {
         let shared = &self.shared;
-        let mut random = shared.site.world.rng(&format!("feed reader {}", self.name));
+        let mut random = shared.ctx.world.rng(&format!("feed reader {}", self.name));
         shared.wait_to_subscribe(&mut random).await;
         loop {
             let (this, seed) = (self.clone(), random.random());
@@ -75,7 +75,7 @@ impl Reader {
             });
             tokio::select! { biased;
                 () = session => {}
-                () = crash => shared.site.tally("feed: reader crashed"),
+                () = crash => shared.ctx.tally("feed: reader crashed"),
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -133,7 +133,7 @@ impl Reader {
         let found = feed.cursor(self.shard, SUBSCRIBER).await?;
         Ok(found.filter(|found| (stored..=saved).contains(found)).unwrap_or_else(|| {
             let what = format!("the stored cursor of {} is {found:?}, not {stored} to {saved}", self.name);
-            self.shared.site.world.fault(what);
+            self.shared.ctx.world.fail_run(what);
             saved
         }))
     }
@@ -156,16 +156,16 @@ impl Reader {
     fn receive(&self, before: Cursor, batch: &Batch) {
         let (shared, mut state) = (&self.shared, self.state.lock());
         if let Some(what) = check::order_violation(before, &batch.events, batch.cursor) {
-            shared.site.world.fault(format!("{} got a wrong batch: {what}", self.name));
+            shared.ctx.world.fail_run(format!("{} got a wrong batch: {what}", self.name));
         }
         if let Some(gap) = &batch.gap {
             shared.log(&self.name, format!("gap from {} to {}", gap.from, gap.to));
-            shared.site.tally("feed: gap");
+            shared.ctx.tally("feed: gap");
             if !shared.knobs.may_lose_events(self.is_subscriber) {
                 shared
-                    .site
+                    .ctx
                     .world
-                    .fault(format!("N3: {} got a gap, although its events must be retained", self.name));
+                    .fail_run(format!("N3: {} got a gap, although its events must be retained", self.name));
             }
             state.received.gaps.push(ReportedGap { dates: gap.from..=gap.to, at: shared.now() });
         }
@@ -174,7 +174,7 @@ impl Reader {
             let sequencer = event.stamp.micros;
             shared
                 .log(&self.name, format!("[{key}] event of request {request}: {} #{sequencer}", event.date));
-            shared.site.tally("feed: event");
+            shared.ctx.tally("feed: event");
             state.unsaved.extend(shared.record_received(event).map(|write| (event.date, write)));
         }
         shared.log(&self.name, format!("is at {}", batch.cursor));

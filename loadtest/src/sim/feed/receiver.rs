@@ -42,14 +42,14 @@ enum Behaviour {
 
 impl Receiver {
     pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
-        let mut random = shared.site.world.rng("webhook receiver");
+        let mut random = shared.ctx.world.rng("webhook receiver");
         let failure_rate = [0.05, 0.3, 0.9][random.random_range(0..3)];
         Arc::new(Self { shared, random: Mutex::new(random), failure_rate, received: Mutex::default() })
     }
 
     /// An address on the tester's host, which has the highest host number.
     fn address(&self) -> String {
-        format!("host{}:80", self.shared.site.world.hosts().end)
+        format!("host{}:80", self.shared.ctx.world.hosts().end)
     }
 
     pub(super) fn url(&self) -> String {
@@ -58,11 +58,11 @@ impl Receiver {
 
     pub(super) async fn listen(self: Arc<Self>) -> anyhow::Result<Task> {
         let shared = self.shared.clone();
-        let listener = shared.site.world.tester.net.listen(&self.address()).await?;
+        let listener = shared.ctx.world.tester.net.listen(&self.address()).await?;
         Ok(shared.spawn("webhook receiver", async move {
             while let Ok(accepted) = listener.accept().await {
                 let this = self.clone();
-                self.shared.site.world.tester.spawn("webhook connection", async move {
+                self.shared.ctx.world.tester.spawn("webhook connection", async move {
                     let service = service_fn(|request| this.clone().serve(request));
                     // Connection errors are expected, because faults break connections.
                     let _ = http1::Builder::new()
@@ -97,9 +97,9 @@ impl Receiver {
                 if let Err(error) = self.accept(&body) {
                     let body = String::from_utf8_lossy(&body);
                     self.shared
-                        .site
+                        .ctx
                         .world
-                        .fault(format!("the webhook got an invalid message: {error:#}: {body}"));
+                        .fail_run(format!("the webhook got an invalid message: {error:#}: {body}"));
                 }
             }
             Behaviour::Fail => *response.status_mut() = StatusCode::BAD_GATEWAY,
@@ -133,12 +133,12 @@ impl Receiver {
             };
             let dates = millis("from")? * 1000..=millis("to")? * 1000 + 999;
             self.received.lock().gaps.push(ReportedGap { dates, at: shared.now() });
-            shared.site.tally("webhook: gap");
+            shared.ctx.tally("webhook: gap");
             return Ok(());
         }
         let request = record["responseElements"]["x-amz-request-id"].as_str().context("no request id")?;
         let version = record["s3"]["object"]["versionId"].as_str();
-        let (position, write) = shared.site.journal.read(|writes| {
+        let (position, write) = shared.ctx.journal.read(|writes| {
             let position = check::write_of(writes, request, version).context("it matches no client write")?;
             anyhow::Ok((position, writes[position].clone()))
         })?;
@@ -147,7 +147,7 @@ impl Receiver {
             "its key does not match {write}"
         );
         shared.log("hook", format!("[{}] event of request {request}", write.key));
-        shared.site.tally("webhook: event");
+        shared.ctx.tally("webhook: event");
         self.received.lock().writes.insert(position);
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use super::check::{self, Dates, Received};
 use crate::check::Violation;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::knobs::FeedKnobs;
 use crate::sim::world::RunningGateway;
 use hayloft_common::env::TaskHandle;
@@ -34,7 +34,7 @@ impl Drop for Task {
 }
 
 pub(super) struct Shared {
-    pub(super) site: Site,
+    pub(super) ctx: SimContext,
     pub(super) knobs: FeedKnobs,
     pub(super) bucket: Arc<Bucket>,
     /// When the faults of the current round end. Zero before the first round.
@@ -45,26 +45,26 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(site: Site, knobs: FeedKnobs, bucket: Arc<Bucket>) -> Self {
+    pub(super) fn new(ctx: SimContext, knobs: FeedKnobs, bucket: Arc<Bucket>) -> Self {
         let until = watch::Sender::new(Duration::ZERO);
-        Self { site, knobs, bucket, until, events: Mutex::default(), dates: Mutex::default() }
+        Self { ctx, knobs, bucket, until, events: Mutex::default(), dates: Mutex::default() }
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.site.world.log.now()
+        self.ctx.world.log.now()
     }
 
     pub(super) fn log(&self, actor: &str, what: impl std::fmt::Display) {
-        self.site.world.log.event(actor, what);
+        self.ctx.world.log.event(actor, what);
     }
 
     pub(super) fn record_violation(&self, violation: Violation) {
         self.log("t", format!("[{}] VIOLATION: {violation}", violation.key));
-        self.site.violations.lock().push(violation);
+        self.ctx.violations.lock().push(violation);
     }
 
     pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> Task {
-        Task(self.site.world.tester.spawn(name, task))
+        Task(self.ctx.world.tester.spawn(name, task))
     }
 
     pub(super) fn start_round(&self, until: Duration) {
@@ -86,13 +86,13 @@ impl Shared {
     pub(super) async fn wait_to_subscribe(&self, random: &mut StdRng) {
         if self.knobs.starts_late {
             self.wait_for_faults().await;
-            let round = Duration::from_secs(self.site.world.knobs.seconds);
+            let round = Duration::from_secs(self.ctx.world.knobs.seconds);
             tokio::time::sleep(round.mul_f64(random.random_range(0.0..0.7))).await;
         }
     }
 
     pub(super) fn any_gateway(&self, random: &mut StdRng) -> usize {
-        random.random_range(0..self.site.world.knobs.gateways.len())
+        random.random_range(0..self.ctx.world.knobs.gateways.len())
     }
 
     /// Runs `work` as a task of a gateway, until it ends, the gateway crashes, or the returned future is dropped.
@@ -101,7 +101,7 @@ impl Shared {
         gateway: usize,
         work: impl FnOnce(RunningGateway) -> F,
     ) {
-        let Some(daemon) = self.site.world.running_gateway(gateway) else { return };
+        let Some(daemon) = self.ctx.world.running_gateway(gateway) else { return };
         let ((running, ended), env) = (oneshot::channel::<()>(), daemon.env.clone());
         let work = work(daemon);
         let _task = Task(env.spawn("feed consumer", async move {
@@ -114,7 +114,7 @@ impl Shared {
 
     /// Records the date of an event that was delivered or found on a node. Returns the journal position of its write.
     pub(super) fn record_date(&self, event: &Event) -> Option<usize> {
-        let write = self.site.journal.read(|writes| check::write_of_event(writes, event))?;
+        let write = self.ctx.journal.read(|writes| check::write_of_event(writes, event))?;
         self.dates.lock().entry(write).or_default().insert(event.date);
         Some(write)
     }
@@ -138,7 +138,7 @@ impl Shared {
         covers: impl Fn(&str) -> bool,
     ) -> Vec<Violation> {
         let dates = self.dates.lock();
-        self.site.journal.read(|writes| {
+        self.ctx.journal.read(|writes| {
             let describe = |position: usize| {
                 let (write, dates) = (&writes[position], dates.get(&position).cloned().unwrap_or_default());
                 let what =

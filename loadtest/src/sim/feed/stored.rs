@@ -31,11 +31,11 @@ pub(super) fn rows(world: &World, bucket: BucketId, host: HostId) -> anyhow::Res
 
 /// Records the dates of events before trimming deletes them. The checks need the dates to tell which missing writes a reported gap covers.
 pub(super) async fn sample(shared: Arc<Shared>) {
-    let (world, bucket) = (&shared.site.world, shared.bucket.id());
+    let (world, bucket) = (&shared.ctx.world, shared.bucket.id());
     let (mut known, mut sampled_at) = (BTreeSet::new(), Duration::ZERO);
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        if shared.site.journal.last_activity() < sampled_at {
+        if shared.ctx.journal.last_activity() < sampled_at {
             continue;
         }
         sampled_at = shared.now();
@@ -56,7 +56,7 @@ pub(super) async fn sample(shared: Arc<Shared>) {
 /// Decrypts and decodes an event. Returns `None` if it was withdrawn, or is encrypted with a key that the members do not have yet.
 fn decode_event(shared: &Shared, mut row: FeedRow) -> Option<Event> {
     if row.generation()? != PLAINTEXT {
-        row.open(&shared.site.world.cluster_keys()?).ok()?;
+        row.open(&shared.ctx.world.cluster_keys()?).ok()?;
     }
     let FeedEntry::Event { date, stamp, state } = row.entry else { return None };
     let EventBody::Plain { time_ms, change, cause } = state.body()?.clone() else { return None };

@@ -76,7 +76,7 @@ impl Targets {
     /// Starts the targets and the delivery on every gateway, if the seed has drawn any target.
     pub(super) async fn start(shared: &Arc<Shared>) -> anyhow::Result<(Arc<Self>, Vec<Task>)> {
         let (receiver, store) = (Receiver::new(shared.clone()), OtherStore::new(shared.clone()));
-        let (world, knobs) = (&shared.site.world, shared.knobs);
+        let (world, knobs) = (&shared.ctx.world, shared.knobs);
         let targets = Arc::new(Self { shared: shared.clone(), receiver, store, since: Mutex::default() });
         if !knobs.has_targets() {
             return Ok((targets, Vec::new()));
@@ -103,12 +103,12 @@ impl Targets {
 
     async fn subscribe(self: Arc<Self>) {
         let shared = &self.shared;
-        let mut random = shared.site.world.rng("targets");
+        let mut random = shared.ctx.world.rng("targets");
         shared.wait_to_subscribe(&mut random).await;
         loop {
             let this = self.clone();
             let gateway = shared.any_gateway(&mut random);
-            match shared.site.call(gateway, |daemon| this.configure_all(daemon)).await {
+            match shared.ctx.call(gateway, |daemon| this.configure_all(daemon)).await {
                 Ok(()) => break,
                 Err(failure) => shared.log("t", format!("cannot configure the targets: {failure}")),
             }
@@ -139,12 +139,12 @@ impl Targets {
         if shared.knobs.has_webhook {
             let received = self.receiver.received.lock();
             found.extend(shared.missing("the webhook", &received, |_| true));
-            found.extend(shared.site.journal.read(|writes| check::refused(writes, &received)));
+            found.extend(shared.ctx.journal.read(|writes| check::refused(writes, &received)));
         }
         if shared.knobs.has_replication {
             let bucket = shared.bucket.id();
             let settings = shared
-                .site
+                .ctx
                 .call(0, |daemon| async move { daemon.gateway.control.read_settings(bucket).await });
             let status =
                 settings.await.map(|settings| delivery::replicate::status(&settings, "")).unwrap_or_default();
@@ -162,7 +162,7 @@ impl Targets {
     /// client changed it. Wrong clocks or collected tombstones can cause that after a lease takeover or a feed gap.
     fn difference(&self, key: &str, source: &Current, status: &ReplicationProgress) -> Option<Violation> {
         let replica = self.store.current(key);
-        let may_lack_event = self.shared.site.journal.read(|writes| {
+        let may_lack_event = self.shared.ctx.journal.read(|writes| {
             let unanswered = writes.iter().filter(|write| write.outcome == Outcome::Unknown);
             unanswered.filter(|write| write.key == key).any(|write| write.may_cause(source))
         });
@@ -177,7 +177,7 @@ impl Targets {
                 }
             };
         if is_wrong && is_reported && replica.is_some() {
-            self.shared.site.tally("replication: kept a copy for lack of evidence");
+            self.shared.ctx.tally("replication: kept a copy for lack of evidence");
             return None;
         }
         is_wrong

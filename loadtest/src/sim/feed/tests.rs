@@ -4,7 +4,7 @@
 //! added unnoticed.
 
 use super::{Consumers, stored};
-use crate::sim::clients::{BUCKET, Site};
+use crate::sim::clients::{BUCKET, SimContext};
 use crate::sim::knobs::{FeedKnobs, Knobs};
 use crate::sim::net::Link;
 use crate::sim::options::Bug;
@@ -18,28 +18,32 @@ use std::time::Duration;
 const KEY: &str = "key";
 
 /// Runs `test` on a quiet cluster with two gateways and these consumers.
-fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&Site, &Consumers) -> T) -> T {
+fn with_consumers<T>(
+    bug: Option<Bug>,
+    feed: FeedKnobs,
+    test: impl AsyncFnOnce(&SimContext, &Consumers) -> T,
+) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.feed, knobs.versions) = (Some(feed), false);
         knobs.domain.planted = bug.map(Bug::planted).unwrap_or_default();
     };
-    QuietCluster::with(change).bug(bug).gateways(&[Duration::ZERO; 2]).run(|site| async move {
-        let consumers = Consumers::start(&site).await.unwrap().unwrap();
-        test(&site, &consumers).await
+    QuietCluster::with(change).bug(bug).gateways(&[Duration::ZERO; 2]).run(|ctx| async move {
+        let consumers = Consumers::start(&ctx).await.unwrap().unwrap();
+        test(&ctx, &consumers).await
     })
 }
 
 /// Overwrites an object while replication is uploading it, and returns the replica's final size. The second write's event is held back by a long
 /// fence delay, so only rereading the source can correct the replica.
-async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Option<u64> {
+async fn replaced_during_its_upload(ctx: &SimContext, consumers: &Consumers) -> Option<u64> {
     let store = &consumers.targets.store;
     tokio::time::sleep(30 * SECOND).await;
     store.delay_next_upload(20 * SECOND);
-    assert!(site.put("t", 0, KEY, 10, 0).await);
+    assert!(ctx.put("t", 0, KEY, 10, 0).await);
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(store.current(KEY), None);
-    site.world.on_gateway_start(|daemon| daemon.gateway.feed.set_fence_delay(Duration::from_hours(1)));
-    assert!(site.put("t", 0, KEY, 20, 0).await);
+    ctx.world.on_gateway_start(|daemon| daemon.gateway.feed.set_fence_delay(Duration::from_hours(1)));
+    assert!(ctx.put("t", 0, KEY, 20, 0).await);
     tokio::time::sleep(40 * SECOND).await;
     store.current(KEY).map(|(size, _)| size)
 }
@@ -91,14 +95,14 @@ async fn stall_layout_change(world: &World) -> Vec<Link> {
 
 /// After the new nodes have copied the feed, a reader fences a date far in the future. Once the layout change is complete, a gateway whose clock is
 /// behind that date writes. Returns how many new nodes received the fence, and the keys that the reader sees afterwards.
-async fn fenced_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
-    let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());
+async fn fenced_during_a_layout_change(ctx: SimContext) -> (usize, Vec<String>) {
+    let (world, daemon) = (&ctx.world, ctx.world.running_gateway(0).unwrap());
     let phase = || daemon.membership.cluster().layout().phase;
     let bucket = daemon.gateway.control.resolve(BUCKET).await.unwrap();
     let shard = Shard { bucket: bucket.id(), index: 0 };
     let mut reader = daemon.gateway.feed.reader(shard, daemon.gateway.feed.open(shard).await.unwrap());
     let links = stall_layout_change(world).await;
-    assert!(site.put("t", 0, "ahead", 1, 0).await);
+    assert!(ctx.put("t", 0, "ahead", 1, 0).await);
     keys_until(&mut reader, "ahead").await;
     assert_eq!(phase(), Phase::Introduced);
     let rows: Vec<FeedRow> =
@@ -107,9 +111,9 @@ async fn fenced_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     world.network.heal(&links);
     wait_until(|| phase() == Phase::Stable).await;
     tokio::time::sleep(5 * SECOND).await;
-    assert!(site.put("t", 1, "behind", 1, 0).await);
+    assert!(ctx.put("t", 1, "behind", 1, 0).await);
     tokio::time::sleep(5 * SECOND).await;
-    assert!(site.put("t", 0, "last", 1, 0).await);
+    assert!(ctx.put("t", 0, "last", 1, 0).await);
     (fenced, keys_until(&mut reader, "last").await)
 }
 
@@ -137,8 +141,8 @@ fn a_reader_does_not_keep_overtaking_a_distant_writer() {
     for to_first_node in [1, 20] {
         let cluster =
             QuietCluster::with(|knobs| knobs.domain.index_shards = 1).gateways(&[Duration::ZERO; 2]);
-        cluster.run(|site| async move {
-            let world = &site.world;
+        cluster.run(|ctx| async move {
+            let world = &ctx.world;
             for (gateway, delays) in world.gateway_hosts().zip([[1, 400, 400], [to_first_node, 5, 5]]) {
                 for (node, delay) in delays.into_iter().enumerate() {
                     world.network.set_latency(gateway, node, Duration::from_millis(delay), Duration::ZERO);
@@ -150,7 +154,7 @@ fn a_reader_does_not_keep_overtaking_a_distant_writer() {
             let mut reader = gateway.feed.reader(shard, gateway.feed.open(shard).await.unwrap());
             let write = async {
                 for key in ["first", "last"] {
-                    assert!(site.put("t", 0, key, 1, 0).await, "{key}");
+                    assert!(ctx.put("t", 0, key, 1, 0).await, "{key}");
                 }
             };
             let ((), keys) = tokio::join!(write, keys_until(&mut reader, "last"));

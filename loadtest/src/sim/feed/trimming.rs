@@ -15,12 +15,12 @@ use std::time::Duration;
 const DELETION_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut random = shared.site.world.rng("feed trimmer");
+    let mut random = shared.ctx.world.rng("feed trimmer");
     loop {
         shared.wait_for_faults().await;
         tokio::time::sleep(Duration::from_millis(random.random_range(100..2_000))).await;
         let result = trim(&shared, shared.any_gateway(&mut random), shared.knobs.trimming.retention()).await;
-        shared.site.count("feed trim", &result);
+        shared.ctx.count("feed trim", &result);
     }
 }
 
@@ -29,7 +29,7 @@ async fn trim(shared: &Shared, gateway: usize, retention: Retention) -> Result<(
     let mut subscribers: Vec<String> = targets::subscribers(shared.knobs).collect();
     subscribers.extend(shared.knobs.has_direct_subscriber().then(|| SUBSCRIBER.to_owned()));
     let bucket = shared.bucket.clone();
-    let trim = shared.site.call(gateway, |daemon| async move {
+    let trim = shared.ctx.call(gateway, |daemon| async move {
         let trim_shard = |shard| daemon.gateway.feed.trim(shard, &subscribers, retention);
         futures::future::try_join_all(Shard::all(&bucket.row).map(trim_shard)).await
     });
@@ -45,7 +45,7 @@ pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
     let bound = bound.saturating_sub(1);
     let trimmed = trim(shared, 0, Trimming::Beyond(bound).retention()).await;
     trimmed.map_err(|failure| anyhow::anyhow!("cannot trim the feed on a quiescent cluster: {failure}"))?;
-    let (world, deadline) = (&shared.site.world, shared.now() + DELETION_TIMEOUT);
+    let (world, deadline) = (&shared.ctx.world, shared.now() + DELETION_TIMEOUT);
     for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
         while let Some(count) = largest_shard(shared, host)?.filter(|count| *count > bound) {
             let name = world.name(host);
@@ -56,13 +56,13 @@ pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     }
-    shared.site.tally("feed: within its bound");
+    shared.ctx.tally("feed: within its bound");
     Ok(())
 }
 
 /// The most events that a node has of one shard.
 fn largest_shard(shared: &Shared, host: usize) -> anyhow::Result<Option<u64>> {
-    let mut rows = stored::rows(&shared.site.world, shared.bucket.id(), host)?;
+    let mut rows = stored::rows(&shared.ctx.world, shared.bucket.id(), host)?;
     rows.retain(|row| matches!(row.entry, FeedEntry::Event { .. }));
     Ok(rows.chunk_by(|a, b| a.shard == b.shard).map(|events| events.len() as u64).max())
 }

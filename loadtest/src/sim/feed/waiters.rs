@@ -37,7 +37,7 @@ struct State {
 impl Waiter {
     pub(super) fn all(shared: &Arc<Shared>) -> Vec<Arc<Self>> {
         let waiter = |(number, key): (usize, Option<&str>)| {
-            let gateway = number % shared.site.world.knobs.gateways.len();
+            let gateway = number % shared.ctx.world.knobs.gateways.len();
             let state = Mutex::new(State { key: key.map(str::to_owned), ..State::default() });
             Arc::new(Self { shared: shared.clone(), gateway, state })
         };
@@ -56,7 +56,7 @@ impl Waiter {
     }
 
     async fn choose_key(&self) -> String {
-        let mut random = self.shared.site.world.rng("object waiter");
+        let mut random = self.shared.ctx.world.rng("object waiter");
         loop {
             if let Some(key) = self.state.lock().key.clone() {
                 return key;
@@ -64,7 +64,7 @@ impl Waiter {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let mut state = self.state.lock();
             state.checked = self.shared.now();
-            state.key = self.shared.site.journal.read(|writes| {
+            state.key = self.shared.ctx.journal.read(|writes| {
                 writes.get(random.random_range(0..writes.len().max(1))).map(|write| write.key.clone())
             });
         }
@@ -78,7 +78,7 @@ impl Waiter {
                 self.state.lock().read_times.push(self.shared.now());
                 self.shared.log("w", format!("[{key}] a waiter has read it"));
                 watch.changed().await;
-                self.shared.site.tally("feed: waiter woke");
+                self.shared.ctx.tally("feed: waiter woke");
             } else {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -92,15 +92,15 @@ impl Waiter {
     }
 
     fn unnoticed(&self, final_start: Duration) -> Vec<Violation> {
-        let (site, state) = (&self.shared.site, &mut *self.state.lock());
+        let (ctx, state) = (&self.shared.ctx, &mut *self.state.lock());
         let checked = std::mem::replace(&mut state.checked, self.shared.now());
-        let has_quorum = liveness::must_be_served(&site.world, self.gateway);
+        let has_quorum = liveness::must_be_served(&ctx.world, self.gateway);
         let deadline = |write: &Write| match write.start {
             start if start < checked => None,
             start if start < final_start && has_quorum => Some(write.end + DEGRADED_WAKE_TIMEOUT),
             _ => Some(write.end.max(final_start) + QUIESCENT_WAKE_TIMEOUT),
         };
         let Some(key) = &state.key else { return Vec::new() };
-        site.journal.read(|writes| check::unnoticed(writes, key, &state.read_times, deadline))
+        ctx.journal.read(|writes| check::unnoticed(writes, key, &state.read_times, deadline))
     }
 }

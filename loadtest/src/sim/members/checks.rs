@@ -2,7 +2,7 @@
 //! and role permissions are enforced.
 
 use super::remove::{call, successful_calls};
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::knobs::Signatures;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
@@ -24,23 +24,23 @@ use std::time::Duration;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Checks the rosters and the removed machines, and then switches those off.
-pub(in crate::sim) async fn check_quiescent(site: &Site) {
-    let world = &site.world;
+pub(in crate::sim) async fn check_quiescent(ctx: &SimContext) {
+    let world = &ctx.world;
     if world.knobs.members.kind == Members::Secret {
         return;
     }
     let end = world.log.now() + SAVE_TIMEOUT;
     while let Err(problem) = rosters_agree(world) {
         if world.log.now() >= end {
-            return world.fault(format!("the rosters do not converge: {problem}"));
+            return world.fail_run(format!("the rosters do not converge: {problem}"));
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     for removed in world.hosts_that_are(HostStatus::Removed) {
         for contact in remaining_contacts(world, removed).await {
-            world.fault(format!("{} was removed, but {contact}", world.name(removed)));
+            world.fail_run(format!("{} was removed, but {contact}", world.name(removed)));
         }
-        site.tally("removal: cut off");
+        ctx.tally("removal: cut off");
         world.log.event(FAULT, format!("{} is switched off", world.name(removed)));
         world.crash(removed, false, 0);
         world.set_host_status(removed, HostStatus::Gone);
@@ -117,13 +117,13 @@ pub(super) async fn remaining_contacts(world: &World, removed: HostId) -> Vec<St
 }
 
 /// Checks that no honest request was refused because of its sender's role, and that nodes refuse requests which the role does not permit.
-pub(in crate::sim) async fn check_roles(site: &Site) {
-    let world = &site.world;
+pub(in crate::sim) async fn check_roles(ctx: &SimContext) {
+    let world = &ctx.world;
     if let count @ 1.. = world.forbidden().saturating_sub(world.lies.forbidden()) {
-        world.fault(format!("{count} requests of honest members were forbidden; -vv shows them"));
+        world.fail_run(format!("{count} requests of honest members were forbidden; -vv shows them"));
     }
     let Some(daemon) = world.running_gateway(0) else { return };
-    if world.knobs.members.kind == Members::Secret || !world.faults().is_empty() {
+    if world.knobs.members.kind == Members::Secret || !world.violations().is_empty() {
         return;
     }
     let layout = daemon.membership.cluster().layout();
@@ -136,31 +136,31 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
         let is_bridge = world.knobs.members.bridges.contains(&from);
         let data_refusal =
             if has_role(from) || is_bridge { RemoteCode::Forbidden } else { RemoteCode::NotReady };
-        expect_refusal(site, pair, WriteRows::new(WriteMode::Put, Vec::new()), data_refusal).await;
-        expect_refusal(site, pair, ListWorkers {}, RemoteCode::Forbidden).await;
-        expect_refusal(site, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden)
+        expect_refusal(ctx, pair, WriteRows::new(WriteMode::Put, Vec::new()), data_refusal).await;
+        expect_refusal(ctx, pair, ListWorkers {}, RemoteCode::Forbidden).await;
+        expect_refusal(ctx, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden)
             .await;
         if !has_role(from) {
             let row = ReadRow { table: TableId::Object, partition_key: vec![0; 32], sort_key: Vec::new() };
-            expect_refusal(site, pair, row, data_refusal).await;
-            expect_refusal(site, pair, GetBlock { block: Hash::of(b"") }, data_refusal).await;
+            expect_refusal(ctx, pair, row, data_refusal).await;
+            expect_refusal(ctx, pair, GetBlock { block: Hash::of(b"") }, data_refusal).await;
         }
     }
 }
 
 async fn expect_refusal<M: Message>(
-    site: &Site,
+    ctx: &SimContext,
     (from, to): (HostId, HostId),
     message: M,
     expected: RemoteCode,
 ) {
-    let world = &site.world;
+    let world = &ctx.world;
     match call(world, from, to, message).await {
         // Check the message too, because nodes also answer `NotReady` for reasons other than the sender's role.
         Some(Err(RpcError::Remote { code, message })) if code == expected && message.contains(" send ") => {
-            site.tally("roles: refused");
+            ctx.tally("roles: refused");
         }
-        other => world.fault(format!(
+        other => world.fail_run(format!(
             "{} from {} to {} must be refused with {expected:?}, but ended with {other:?}",
             M::NAME,
             world.name(from),

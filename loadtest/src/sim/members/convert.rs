@@ -4,7 +4,7 @@
 //! Also makes a cluster require signed membership messages, as `hayloft require-signatures` does.
 
 use super::publish::{RETRY_PAUSE, Signer, choose_gateway, pause, push, sign};
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults::crash::crash;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
@@ -14,8 +14,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
-pub(super) async fn convert(site: Site) {
-    let world = &site.world;
+pub(super) async fn convert(ctx: SimContext) {
+    let world = &ctx.world;
     let random = &mut world.rng("conversion");
     pause(world, random).await;
     let mut hosts: Vec<HostId> = world.hosts().collect();
@@ -37,7 +37,7 @@ pub(super) async fn convert(site: Site) {
     // The secret can only be retired with a roster that has every member.
     let is_complete = |roster: &Roster| roster.members().count() == hosts.len();
     publish(world, random, is_complete, |_| Statement::RetireSecret).await;
-    site.tally("conversion: done");
+    ctx.tally("conversion: done");
     for host in world.victims(true, true) {
         if random.random_bool(0.5) {
             crash(world, random, host);
@@ -46,8 +46,8 @@ pub(super) async fn convert(site: Site) {
     }
 }
 
-pub(super) async fn switch_over(site: Site) {
-    let world = &site.world;
+pub(super) async fn switch_over(ctx: SimContext) {
+    let world = &ctx.world;
     let random = &mut world.rng("require signatures");
     for _ in 0..2 {
         pause(world, random).await;
@@ -58,7 +58,7 @@ pub(super) async fn switch_over(site: Site) {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     require_signatures(world, random).await;
-    site.tally("operator: signatures required");
+    ctx.tally("operator: signatures required");
 }
 
 pub(super) async fn require_signatures(world: &World, random: &mut StdRng) {

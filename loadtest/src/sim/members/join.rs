@@ -4,7 +4,7 @@
 //! Checks that a token admits exactly one of the machines that present it, whatever is interrupted and repeated, and an expired token admits none.
 
 use super::publish::{RETRY_PAUSE, Signer, choose_gateway, push, sign};
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::later;
 use crate::sim::knobs::{JoinPlan, Rival};
@@ -84,7 +84,7 @@ impl Crash {
 /// The progress of one invitation. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Join {
-    site: Site,
+    ctx: SimContext,
     state: Arc<Mutex<State>>,
 }
 
@@ -98,18 +98,21 @@ struct State {
 
 /// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are shut down permanently.
 pub(super) async fn join(
-    site: &Site,
+    ctx: &SimContext,
     random: &mut StdRng,
     plan: JoinPlan,
     crashes: Vec<Crash>,
 ) -> Option<HostId> {
-    let (world, join) = (&site.world, Join::new(site, random, crashes));
+    let (world, join) = (&ctx.world, Join::new(ctx, random, crashes));
     let token = join.invite(random, plan.applicant, VALID_MS).await;
     let results = match plan.rival {
         None => vec![join.join_and_start(&token, plan.applicant).await],
         Some((rival, Rival::AtOnce)) => {
-            let (one, other) =
-                futures::future::join(join.join_and_start(&token, plan.applicant), join.join_and_start(&token, rival)).await;
+            let (one, other) = futures::future::join(
+                join.join_and_start(&token, plan.applicant),
+                join.join_and_start(&token, rival),
+            )
+            .await;
             vec![one, other]
         }
         Some((rival, Rival::Later)) => {
@@ -120,14 +123,14 @@ pub(super) async fn join(
     };
     for (host, result) in plan.hosts().zip(results) {
         match result {
-            Ok(()) => site.tally("join: admitted"),
+            Ok(()) => ctx.tally("join: admitted"),
             Err(error) => {
                 world.crash(host, true, 0);
                 world.set_host_status(host, HostStatus::Gone);
                 if matches!(error, JoinError::Refused(JoinRefusal::Used)) {
-                    site.tally("join: token was used");
+                    ctx.tally("join: token was used");
                 } else {
-                    world.fault(format!("{} cannot join with a valid token: {error}", world.name(host)));
+                    world.fail_run(format!("{} cannot join with a valid token: {error}", world.name(host)));
                 }
             }
         }
@@ -136,7 +139,7 @@ pub(super) async fn join(
     match admitted[..] {
         [host] if !world.is_gone(host) => Some(host),
         _ => {
-            world.fault(format!(
+            world.fail_run(format!(
                 "one machine of {plan:?} must be admitted permanently, but these were: {admitted:?}"
             ));
             None
@@ -145,26 +148,26 @@ pub(super) async fn join(
 }
 
 /// Presents a token that has expired, which must be refused.
-pub(super) async fn try_expired_token(site: &Site, random: &mut StdRng, host: HostId) {
-    let join = Join::new(site, random, Vec::new());
+pub(super) async fn try_expired_token(ctx: &SimContext, random: &mut StdRng, host: HostId) {
+    let join = Join::new(ctx, random, Vec::new());
     let token = join.invite(random, host, EXPIRED_MS).await;
     match join.apply(&token, host).await {
-        Err(JoinError::Refused(JoinRefusal::Expired)) => site.tally("join: token has expired"),
-        other => site
+        Err(JoinError::Refused(JoinRefusal::Expired)) => ctx.tally("join: token has expired"),
+        other => ctx
             .world
-            .fault(format!("an expired token was answered with {:?}", other.map(|_| "an admission"))),
+            .fail_run(format!("an expired token was answered with {:?}", other.map(|_| "an admission"))),
     }
 }
 
 impl Join {
-    pub(super) fn new(site: &Site, random: &mut StdRng, crashes: Vec<Crash>) -> Self {
+    pub(super) fn new(ctx: &SimContext, random: &mut StdRng, crashes: Vec<Crash>) -> Self {
         let state = State { crashes, random: StdRng::from_rng(random), gateway: None, admitted: Vec::new() };
-        Self { site: site.clone(), state: Arc::new(Mutex::new(state)) }
+        Self { ctx: ctx.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// Crashes a host for a while, if faults may affect it.
     fn crash(&self, host: HostId) -> bool {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let may_crash = world.knobs.may_fail(host) || world.host_status(host) == HostStatus::Applicant;
         if may_crash {
             let mut random = StdRng::from_rng(&mut self.state.lock().random);
@@ -182,19 +185,19 @@ impl Join {
         for Crash(party, _) in due {
             let host = match party {
                 Party::Applicant => Some(applicant),
-                Party::Registrar => Some(self.site.world.knobs.members.anchor),
+                Party::Registrar => Some(self.ctx.world.knobs.members.anchor),
                 Party::Gateway => gateway,
             };
             if host.is_some_and(|host| self.crash(host)) {
-                self.site.world.log.event(FAULT, format!("the {party:?} of a join crashed at {step:?}"));
-                self.site.tally(&format!("join: crash of the {party:?} at {step:?}"));
+                self.ctx.world.log.event(FAULT, format!("the {party:?} of a join crashed at {step:?}"));
+                self.ctx.tally(&format!("join: crash of the {party:?} at {step:?}"));
             }
         }
     }
 
     /// Triggers the crashes for `step` at a random time during an exchange with the registrar, which takes three round trips.
     fn inject_crashes_during(&self, step: Step, applicant: HostId) {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let (one_way, _) = world.knobs.latency[world.zone(applicant)][world.zone(world.knobs.members.anchor)];
         let delay = (6 * one_way).mul_f64(self.state.lock().random.random_range(0.0..1.0));
         let this = self.clone();
@@ -203,7 +206,7 @@ impl Join {
 
     /// Makes invitations until the registrar has saved one. An operator never sees the token of an attempt that failed.
     pub(super) async fn invite(&self, random: &mut StdRng, applicant: HostId, expires_ms: u64) -> Token {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let (registrar, grant) = (world.knobs.members.anchor, world.grant(applicant));
         let signer = if grant.gateway || random.random_bool(0.3) { Signer::Root } else { Signer::Gateway };
         loop {
@@ -213,7 +216,9 @@ impl Join {
             let (key, this) = (token.key().id(), self.clone());
             world.roster_disk(registrar).observe(move |roster, write_phase| {
                 match roster.invitation(key).map(|invited| invited.state) {
-                    Some(InvitationState::Open) => this.inject_crashes_at(Step::SavingInvitation(write_phase), applicant),
+                    Some(InvitationState::Open) => {
+                        this.inject_crashes_at(Step::SavingInvitation(write_phase), applicant)
+                    }
                     Some(_) => this.inject_crashes_at(Step::SavingAdmission(write_phase), applicant),
                     None => {}
                 }
@@ -238,7 +243,7 @@ impl Join {
 
     /// Joins and starts the machine's daemon.
     async fn join_and_start(&self, token: &Token, host: HostId) -> Result<(), JoinError> {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let joined = self.apply(token, host).await?;
         world.roster_disk(host).install(&joined.saved);
         world.set_host_status(host, HostStatus::Member);
@@ -256,7 +261,7 @@ impl Join {
 
     /// Repeats `hayloft join` until the machine holds a final answer.
     pub(super) async fn apply(&self, token: &Token, host: HostId) -> Result<Joined, JoinError> {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         loop {
             let answer = world.run_on(host, |env| self.clone().attempt(env, token.clone(), host)).await;
             let outcome = answer
@@ -280,7 +285,7 @@ impl Join {
     }
 
     fn record_admission(&self, host: HostId) {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let mut state = self.state.lock();
         if !state.admitted.contains(&host) {
             state.admitted.push(host);
@@ -289,7 +294,7 @@ impl Join {
     }
 
     async fn attempt(self, env: Env, token: Token, host: HostId) -> Result<Joined, JoinError> {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let secure = Arc::new(PlainSecure { id: world.id(host), env: env.clone() });
         let applicant = Applicant { env, secure, token };
         self.inject_crashes_during(Step::Inspecting, host);

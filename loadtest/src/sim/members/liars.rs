@@ -1,7 +1,7 @@
 //! Sends false membership requests from a dishonest storage node and bridge (the liars), and checks that no member accepts their gossip.
 
 use super::remove::call;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults::draw::any;
 use crate::sim::lies::{
     BRIDGE_AHEAD_MS, FALSE_ADDRESS, FALSE_NUMBER, Lying, MAX_BALLOT, NODE_AHEAD_MS, YEAR_MS,
@@ -21,36 +21,36 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The liars send requests until `until`. Some of their replies stay false until the layout is stable.
-pub(in crate::sim) fn start_lies(site: &Site, lying: Lying, until: Duration) {
-    let world = &site.world;
+pub(in crate::sim) fn start_lies(ctx: &SimContext, lying: Lying, until: Duration) {
+    let world = &ctx.world;
     if world.knobs.members.liars.is_empty() {
         return;
     }
     world.lies.set_lying(lying);
     world.tester.spawn("check beliefs", watch(world.clone(), until));
     for liar in world.knobs.members.liars.iter().copied() {
-        let site = site.clone();
+        let ctx = ctx.clone();
         world.tester.spawn("liar", async move {
-            let random = &mut site.world.rng(&format!("requests of liar {liar}"));
-            while site.world.log.now() < until {
-                send_request(&site, random, liar).await;
+            let random = &mut ctx.world.rng(&format!("requests of liar {liar}"));
+            while ctx.world.log.now() < until {
+                send_request(&ctx, random, liar).await;
                 tokio::time::sleep(INTERVAL).await;
             }
         });
     }
 }
 
-async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<()> {
-    let (world, lies) = (&site.world, &site.world.lies);
+async fn send_request(ctx: &SimContext, random: &mut StdRng, from: HostId) -> Option<()> {
+    let (world, lies) = (&ctx.world, &ctx.world.lies);
     let nodes: Vec<HostId> =
         world.storage_hosts().filter(|to| *to != from && lies.verifies_signatures(world.id(*to))).collect();
     let pair = (from, any(random, &nodes)?);
     let epoch = world.membership(from)?.cluster().layout().epoch + 1;
     let name = match random.random_range(0..9) {
-        0 => send(site, pair, PrepareLayout { epoch, ballot: MAX_BALLOT }).await?,
+        0 => send(ctx, pair, PrepareLayout { epoch, ballot: MAX_BALLOT }).await?,
         1 => {
             send(
-                site,
+                ctx,
                 pair,
                 lies.forge_message(from, |liar| AcceptLayout {
                     ballot: MAX_BALLOT,
@@ -60,17 +60,17 @@ async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<
             .await?
         }
         2 => {
-            send(site, pair, lies.forge_message(from, |liar| StageChanges { staged: liar.staged() })?).await?
+            send(ctx, pair, lies.forge_message(from, |liar| StageChanges { staged: liar.staged() })?).await?
         }
         // Any member may send `LearnLayout` and `Exchange`, so serving them is not a violation.
         3..6 => {
-            return send(site, pair, lies.forge_message(from, |liar| LearnLayout { layout: liar.layout() })?)
+            return send(ctx, pair, lies.forge_message(from, |liar| LearnLayout { layout: liar.layout() })?)
                 .await
                 .map(drop);
         }
         _ => {
             return send(
-                site,
+                ctx,
                 pair,
                 lies.forge_message(from, |liar| Some(Exchange { epoch, ..liar.forged_gossip()? }))??,
             )
@@ -83,9 +83,13 @@ async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<
 }
 
 /// Returns the message's name if it was served.
-async fn send<M: Message>(site: &Site, (from, to): (HostId, HostId), message: M) -> Option<&'static str> {
-    site.tally(&format!("lie: {}", M::NAME));
-    call(&site.world, from, to, message).await?.ok().map(|()| M::NAME)
+async fn send<M: Message>(
+    ctx: &SimContext,
+    (from, to): (HostId, HostId),
+    message: M,
+) -> Option<&'static str> {
+    ctx.tally(&format!("lie: {}", M::NAME));
+    call(&ctx.world, from, to, message).await?.ok().map(|()| M::NAME)
 }
 
 async fn watch(world: World, until: Duration) {

@@ -19,7 +19,7 @@ pub(super) use checks::{check_quiescent, check_roles};
 pub(super) use liars::{check_nodes_are_listed, start_lies};
 pub(super) use remove::start_removal;
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::faults;
 use super::knobs::{JoinPlan, Signatures};
 use super::options::Members;
@@ -32,28 +32,28 @@ use std::time::Duration;
 const COMPLETION_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Starts the changes that the seed has planned.
-pub(super) fn start(site: &Site) {
-    let world = &site.world;
+pub(super) fn start(ctx: &SimContext) {
+    let world = &ctx.world;
     if world.knobs.members.kind == Members::Conversion {
-        world.spawn_round_task("conversion", convert::convert(site.clone()));
+        world.spawn_round_task("conversion", convert::convert(ctx.clone()));
     }
     if world.knobs.members.signatures == Signatures::Later {
-        world.spawn_round_task("require signatures", convert::switch_over(site.clone()));
+        world.spawn_round_task("require signatures", convert::switch_over(ctx.clone()));
     }
     for plan in &world.knobs.members.joins {
-        world.spawn_round_task("join", join_and_leave(site.clone(), *plan));
+        world.spawn_round_task("join", join_and_leave(ctx.clone(), *plan));
     }
 }
 
-async fn join_and_leave(site: Site, plan: JoinPlan) {
-    let world = &site.world;
+async fn join_and_leave(ctx: SimContext, plan: JoinPlan) {
+    let world = &ctx.world;
     let random = &mut world.rng(&format!("join of host {}", plan.applicant));
     pause(world, random).await;
     if random.random_bool(0.3) {
-        join::try_expired_token(&site, random, plan.applicant).await;
+        join::try_expired_token(&ctx, random, plan.applicant).await;
     }
     let crashes = (0..random.random_range(0..=3)).map(|_| join::Crash::draw(random)).collect();
-    let admitted = join::join(&site, random, plan, crashes).await;
+    let admitted = join::join(&ctx, random, plan, crashes).await;
     if let Some(host) = admitted.filter(|_| plan.leaves) {
         pause(world, random).await;
         start_removal(world, host);
@@ -68,7 +68,7 @@ pub(super) async fn finish(world: &World) {
     let end = world.log.now() + COMPLETION_TIMEOUT;
     while world.has_round_tasks() {
         if world.log.now() >= end {
-            return world.fault(
+            return world.fail_run(
                 "a join, removal, conversion or new key does not end after all faults were healed".into(),
             );
         }

@@ -76,7 +76,7 @@ pub(super) fn sign(
         }
     };
     if let Some(Err(error)) = world.membership(gateway).map(|running| add(running.cluster().pool().trust())) {
-        world.fault(format!("{} rejects a statement by {signer:?}: {error}", world.name(gateway)));
+        world.fail_run(format!("{} rejects a statement by {signer:?}: {error}", world.name(gateway)));
     }
 }
 

@@ -72,7 +72,7 @@ async fn watch(world: World, removed: HostId) {
         informed.retain(|host| world.promises(*host).contains(&Promise::Removed(removed)));
         if let Some(call) = successful_calls(&world, removed, &informed).await.first() {
             return world
-                .fault(format!("{call} after the removal of {} was acknowledged", world.name(removed)));
+                .fail_run(format!("{call} after the removal of {} was acknowledged", world.name(removed)));
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }

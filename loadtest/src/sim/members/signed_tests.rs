@@ -4,7 +4,7 @@ use super::convert::require_signatures;
 use super::liars::{check_nodes_are_listed, start_lies};
 use super::publish::{Signer, sign};
 use super::tests::restart;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::encryption::recover::replace_gateway;
 use crate::sim::knobs::{Knobs, Signatures};
 use crate::sim::lies::Lying;
@@ -31,7 +31,7 @@ const SECOND_GATEWAY: HostId = 6;
 fn with_liars<T, F: Future<Output = T>>(
     signatures: Signatures,
     bug: Option<Bug>,
-    test: impl FnOnce(Site) -> F,
+    test: impl FnOnce(SimContext) -> F,
 ) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.members.signatures, knobs.victims) = (Members::Roster, signatures, None);
@@ -58,11 +58,11 @@ async fn wait_for_signatures(world: &World) {
 
 /// Changes the layout, starts the liars and restarts a gateway. Returns the violations found.
 fn violations(bug: Option<Bug>) -> BTreeSet<String> {
-    with_liars(Signatures::FromStart, bug, |site| async move {
-        let world = &site.world;
+    with_liars(Signatures::FromStart, bug, |ctx| async move {
+        let world = &ctx.world;
         add_nodes(world, &[(SPARE, 2)]).await;
         wait_for_second_layout(world).await;
-        start_lies(&site, Lying::Always, Duration::MAX);
+        start_lies(&ctx, Lying::Always, Duration::MAX);
         sleep(SECOND).await;
         restart(world, FIRST_GATEWAY);
         sleep(MINUTE / 2).await;
@@ -105,14 +105,14 @@ fn an_unchecked_staged_change_is_found() {
 
 #[test]
 fn a_lying_node_and_bridge_block_neither_reads_nor_a_layout_change() {
-    with_liars(Signatures::FromStart, None, |site| async move {
-        let world = &site.world;
-        start_lies(&site, Lying::Always, Duration::MAX);
-        assert!(site.put("t", 0, "key", 100, 0).await);
+    with_liars(Signatures::FromStart, None, |ctx| async move {
+        let world = &ctx.world;
+        start_lies(&ctx, Lying::Always, Duration::MAX);
+        assert!(ctx.put("t", 0, "key", 100, 0).await);
         add_nodes(world, &[(SPARE, 2)]).await;
         wait_for_second_layout(world).await;
         for _ in 0..20 {
-            site.get("t", 0, "key", None).await.unwrap();
+            ctx.get("t", 0, "key", None).await.unwrap();
         }
         let counts = world.lies.finish();
         assert_eq!(counts.len(), 6, "each kind of reply must have been false: {counts:?}");
@@ -130,8 +130,8 @@ enum Successor {
     New,
 }
 
-async fn remove_only_signer(site: &Site, successor: Successor) {
-    let world = &site.world;
+async fn remove_only_signer(ctx: &SimContext, successor: Successor) {
+    let world = &ctx.world;
     world.crash(FIRST_GATEWAY, true, 0);
     world.set_host_status(FIRST_GATEWAY, HostStatus::Gone);
     let signer = layout_of(world, HONEST_NODE).signature.0.as_ref().unwrap().signer;
@@ -153,10 +153,10 @@ async fn remove_only_signer(site: &Site, successor: Successor) {
 #[test]
 fn another_gateway_signs_the_layout_of_a_removed_one() {
     for successor in [Successor::Running, Successor::Restarted, Successor::New] {
-        with_liars(Signatures::FromStart, None, |site| async move {
-            start_lies(&site, Lying::Always, Duration::MAX);
-            remove_only_signer(&site, successor).await;
-            assert!(site.put("t", 1, "key", 100, 0).await);
+        with_liars(Signatures::FromStart, None, |ctx| async move {
+            start_lies(&ctx, Lying::Always, Duration::MAX);
+            remove_only_signer(&ctx, successor).await;
+            assert!(ctx.put("t", 1, "key", 100, 0).await);
         });
     }
 }
@@ -164,18 +164,18 @@ fn another_gateway_signs_the_layout_of_a_removed_one() {
 #[test]
 fn another_gateway_finishes_the_layout_change_of_a_removed_one() {
     for successor in [Successor::Running, Successor::Restarted, Successor::New] {
-        with_liars(Signatures::FromStart, None, |site| async move {
-            let world = &site.world;
-            start_lies(&site, Lying::Always, Duration::MAX);
-            assert!(site.put("t", 0, "key", 100, 0).await);
+        with_liars(Signatures::FromStart, None, |ctx| async move {
+            let world = &ctx.world;
+            start_lies(&ctx, Lying::Always, Duration::MAX);
+            assert!(ctx.put("t", 0, "key", 100, 0).await);
             // Pause the second gateway, so that only the first one signs this layout change.
             world.pause(SECOND_GATEWAY, true);
             add_nodes(world, &[(SPARE, 2)]).await;
             assert!(layout_of(world, HONEST_NODE).is_changing());
             world.pause(SECOND_GATEWAY, false);
-            remove_only_signer(&site, successor).await;
+            remove_only_signer(&ctx, successor).await;
             wait_for_second_layout(world).await;
-            site.get("t", 1, "key", None).await.unwrap();
+            ctx.get("t", 1, "key", None).await.unwrap();
         });
     }
 }
@@ -184,10 +184,10 @@ fn another_gateway_finishes_the_layout_change_of_a_removed_one() {
 #[test]
 fn a_cluster_switches_to_signatures_in_the_middle_of_a_layout_change() {
     for delay in 0..5 {
-        with_liars(Signatures::Later, None, |site| async move {
-            let world = &site.world;
-            start_lies(&site, Lying::Always, Duration::MAX);
-            assert!(site.put("t", 0, "key", 100, 0).await);
+        with_liars(Signatures::Later, None, |ctx| async move {
+            let world = &ctx.world;
+            start_lies(&ctx, Lying::Always, Duration::MAX);
+            assert!(ctx.put("t", 0, "key", 100, 0).await);
             let switch = async {
                 wait_until("the change begins", MINUTE, || layout_of(world, HONEST_NODE).is_changing()).await;
                 sleep(2 * delay * ONE_WAY).await;
@@ -197,15 +197,15 @@ fn a_cluster_switches_to_signatures_in_the_middle_of_a_layout_change() {
             tokio::join!(biased; add_nodes(world, &[(SPARE, 2)]), switch);
             wait_for_second_layout(world).await;
             wait_for_signatures(world).await;
-            site.get("t", 1, "key", None).await.unwrap();
+            ctx.get("t", 1, "key", None).await.unwrap();
         });
     }
 }
 
 #[test]
 fn a_cluster_switches_to_signatures_while_half_of_its_nodes_are_behind() {
-    with_liars(Signatures::Later, None, |site| async move {
-        let (world, behind) = (&site.world, [2, SPARE]);
+    with_liars(Signatures::Later, None, |ctx| async move {
+        let (world, behind) = (&ctx.world, [2, SPARE]);
         for node in behind {
             world.crash(node, true, 0);
         }

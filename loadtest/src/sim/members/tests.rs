@@ -3,7 +3,7 @@
 use super::checks::{check_roles, remaining_contacts, rosters_agree};
 use super::join::{self, Crash, Join, PARTIES, Party, STEPS};
 use super::remove::remove;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults;
 use crate::sim::knobs::{JoinPlan, Knobs, Rival, Signatures};
 use crate::sim::net::HostId;
@@ -25,7 +25,7 @@ const APPLICANT: HostId = 3;
 const RIVAL: HostId = 4;
 
 /// Three nodes with a roster, two gateways, and two machines that have not joined.
-fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
+fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(SimContext) -> F) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.members.anchor, knobs.victims) = (Members::Joining, REGISTRAR, None);
         knobs.members.signatures = Signatures::FromStart;
@@ -36,7 +36,7 @@ fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 }
 
 /// Three nodes and two gateways with a roster; `change` may add more.
-fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
+fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(SimContext) -> F) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
         knobs.members.signatures = Signatures::FromStart;
@@ -52,13 +52,13 @@ pub(super) fn restart(world: &World, host: HostId) {
 
 fn crashes_at_each_step(party: Party) {
     for step in STEPS {
-        with_applicants(|site| async move {
-            let (world, plan) = (&site.world, site.world.knobs.members.joins[0]);
+        with_applicants(|ctx| async move {
+            let (world, plan) = (&ctx.world, ctx.world.knobs.members.joins[0]);
             let random = &mut world.rng(&format!("{party:?} {step:?}"));
-            let admitted = join::join(&site, random, plan, vec![Crash(party, step)]).await;
+            let admitted = join::join(&ctx, random, plan, vec![Crash(party, step)]).await;
             assert_eq!(admitted, Some(APPLICANT), "{step:?}");
             assert!(
-                site.counts.lock().contains_key(&format!("join: crash of the {party:?} at {step:?}")),
+                ctx.counts.lock().contains_key(&format!("join: crash of the {party:?} at {step:?}")),
                 "{step:?}"
             );
             faults::heal(world);
@@ -81,10 +81,10 @@ fn a_join_survives_a_crash_of_each_party_at_each_step() {
 fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
     for fault in [WriteFault::FailsBefore, WriteFault::FailsAfter, WriteFault::Slow(Duration::from_secs(25))]
     {
-        with_applicants(|site| async move {
-            let world = &site.world;
+        with_applicants(|ctx| async move {
+            let world = &ctx.world;
             let (random, disk) = (&mut world.rng("test"), world.roster_disk(REGISTRAR));
-            let join = Join::new(&site, random, Vec::new());
+            let join = Join::new(&ctx, random, Vec::new());
             let token = join.invite(random, APPLICANT, u64::MAX).await;
             disk.set_fault(Some(fault));
             let repair = async {
@@ -105,10 +105,10 @@ fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
 
 #[test]
 fn a_token_expires_but_the_machine_that_used_it_can_repeat_its_join() {
-    with_applicants(|site| async move {
-        let world = &site.world;
+    with_applicants(|ctx| async move {
+        let world = &ctx.world;
         let random = &mut world.rng("test");
-        let (join, expires_ms) = (Join::new(&site, random, Vec::new()), world.tester.wall_millis() + 60_000);
+        let (join, expires_ms) = (Join::new(&ctx, random, Vec::new()), world.tester.wall_millis() + 60_000);
         let used = join.invite(random, APPLICANT, expires_ms).await;
         let unused = join.invite(random, RIVAL, expires_ms).await;
         join.apply(&used, APPLICANT).await.unwrap();
@@ -123,17 +123,17 @@ fn a_token_expires_but_the_machine_that_used_it_can_repeat_its_join() {
 fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
     with_roster(
         |_| {},
-        |site| async move {
-            let (world, gateway) = (&site.world, 4);
-            put(&site, 1, "before", 100, None, NO_DELAY).await.unwrap();
+        |ctx| async move {
+            let (world, gateway) = (&ctx.world, 4);
+            put(&ctx, 1, "before", 100, None, NO_DELAY).await.unwrap();
             remove(world, &mut world.rng("test"), gateway).await;
             sleep(DISCONNECT_TIME).await;
             assert_eq!(remaining_contacts(world, gateway).await, Vec::<String>::new());
-            assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
+            assert!(put(&ctx, 1, "after", 100, None, NO_DELAY).await.is_err());
             world.hosts().for_each(|host| restart(world, host));
             sleep(SETTLE_TIME).await;
-            assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
-            put(&site, 0, "after", 100, None, NO_DELAY).await.unwrap();
+            assert!(put(&ctx, 1, "after", 100, None, NO_DELAY).await.is_err());
+            put(&ctx, 0, "after", 100, None, NO_DELAY).await.unwrap();
         },
     );
 }
@@ -142,8 +142,8 @@ fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
 fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() {
     with_roster(
         |_| {},
-        |site| async move {
-            let (world, offline_host, removed) = (&site.world, 1, 2);
+        |ctx| async move {
+            let (world, offline_host, removed) = (&ctx.world, 1, 2);
             world.crash(offline_host, false, 0);
             assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&offline_host));
             sleep(SETTLE_TIME).await;
@@ -162,13 +162,13 @@ fn connections_leave_a_bridge_that_was_removed() {
         knobs.add_bridge(2, 0);
         knobs.nat.closed = vec![0, 1, 2];
     };
-    with_roster(two_bridges, |site| async move {
-        let world = &site.world;
+    with_roster(two_bridges, |ctx| async move {
+        let world = &ctx.world;
         let bridge = world.bridges_of(5)[0];
         remove(world, &mut world.rng("test"), bridge).await;
         sleep(3 * DISCONNECT_TIME).await;
         assert_eq!(remaining_contacts(world, bridge).await, Vec::<String>::new());
-        put(&site, 0, "key", 100, None, NO_DELAY).await.unwrap();
+        put(&ctx, 0, "key", 100, None, NO_DELAY).await.unwrap();
     });
 }
 
@@ -178,10 +178,10 @@ fn nodes_and_bridges_are_refused_what_their_roles_do_not_allow() {
         knobs.add_bridge(1, 0);
         knobs.add_node(2, 0);
     };
-    with_roster(add_hosts, |site| async move {
-        check_roles(&site).await;
-        assert_eq!(site.counts.lock()["roles: refused"], 3 * 3 + 2 * 5);
+    with_roster(add_hosts, |ctx| async move {
+        check_roles(&ctx).await;
+        assert_eq!(ctx.counts.lock()["roles: refused"], 3 * 3 + 2 * 5);
         // The node without a role gets `NotReady` for its three requests about data.
-        assert_eq!(site.world.forbidden(), 3 * 3 + 2 * 5 - 3);
+        assert_eq!(ctx.world.forbidden(), 3 * 3 + 2 * 5 - 3);
     });
 }

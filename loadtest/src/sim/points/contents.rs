@@ -1,7 +1,7 @@
 //! Verifies a recovery point on disk against its model, a snapshot of the node's database from when the point was taken. Every metadata entry must
 //! match, and every block copy or fragment must still be stored.
 
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::net::HostId;
 use crate::sim::world::World;
 use crate::sim::{inspect, shares};
@@ -32,14 +32,12 @@ impl Point {
         })
     }
 
-    pub(super) fn check(&self, site: &Site) -> anyhow::Result<()> {
-        self.check_entries(site)
-            .and_then(|()| self.check_blocks(site))
-            .with_context(|| self.name(&site.world))
+    pub(super) fn check(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        self.check_entries(ctx).and_then(|()| self.check_blocks(ctx)).with_context(|| self.name(&ctx.world))
     }
 
-    fn check_entries(&self, site: &Site) -> anyhow::Result<()> {
-        for copy in self.intact_copies(&site.world)? {
+    fn check_entries(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        for copy in self.intact_copies(&ctx.world)? {
             for space in Space::ALL {
                 let (found, expected) = (entries(&copy, space)?, entries(&*self.model, space)?);
                 ensure!(
@@ -49,15 +47,15 @@ impl Point {
                     expected.len()
                 );
             }
-            site.tally("points: metadata compared");
+            ctx.tally("points: metadata compared");
         }
         Ok(())
     }
 
     /// Checks that the node still stores every block of the point. A copy must be indexed or marked as retained, because compaction erases all other
     /// copies.
-    fn check_blocks(&self, site: &Site) -> anyhow::Result<()> {
-        let (world, host) = (&site.world, self.host);
+    fn check_blocks(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        let (world, host) = (&ctx.world, self.host);
         let Some(node) = world.node(host) else { return Ok(()) };
         if world.losses(host).has_lost_blocks || world.needs_restart(host) {
             return Ok(());
@@ -77,7 +75,7 @@ impl Point {
                 retained.iter().any(has_share),
                 "it has lost block {block} at {expected_at:?}; retained are {retained:?}"
             );
-            site.tally("points: retained blocks read");
+            ctx.tally("points: retained blocks read");
         }
         Ok(())
     }

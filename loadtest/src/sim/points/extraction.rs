@@ -2,7 +2,7 @@
 //! the node's database from when the point was taken.
 
 use super::contents::Point;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::content::ContentSpec;
 use crate::sim::inspect::{open_row, partition_of, rows_of};
 use crate::sim::shares::indexed_share;
@@ -32,8 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Returns the keys of the current objects that were extracted.
-pub(super) fn check(site: &Site, points: &[Point]) -> anyhow::Result<BTreeSet<String>> {
-    let (world, mut intact) = (&site.world, Vec::new());
+pub(super) fn check(ctx: &SimContext, points: &[Point]) -> anyhow::Result<BTreeSet<String>> {
+    let (world, mut intact) = (&ctx.world, Vec::new());
     for point in points {
         if !point.intact_copies(world)?.is_empty() && (points.len() == 1 || !has_stale_rows(point)?) {
             intact.push(point);
@@ -44,8 +44,8 @@ pub(super) fn check(site: &Site, points: &[Point]) -> anyhow::Result<BTreeSet<St
     }
     let names = intact.iter().map(|point| point.name(world)).collect::<Vec<_>>().join(" and ");
     world.log.event("t", format!("extracting from {names}"));
-    site.tally("points: extractions");
-    Extraction::open(site, intact)
+    ctx.tally("points: extractions");
+    Extraction::open(ctx, intact)
         .and_then(|extraction| extraction.check())
         .context(format!("extracting from {names}"))
 }
@@ -131,7 +131,7 @@ fn merged<R: Sealable>(
 }
 
 struct Extraction<'a> {
-    site: &'a Site,
+    ctx: &'a SimContext,
     points: Vec<&'a Point>,
     archive: Archive,
     buckets: Vec<BucketRow>,
@@ -140,8 +140,8 @@ struct Extraction<'a> {
 }
 
 impl<'a> Extraction<'a> {
-    fn open(site: &'a Site, points: Vec<&'a Point>) -> anyhow::Result<Self> {
-        let (world, mut sources) = (&site.world, Sources::default());
+    fn open(ctx: &'a SimContext, points: Vec<&'a Point>) -> anyhow::Result<Self> {
+        let (world, mut sources) = (&ctx.world, Sources::default());
         for disk in points.iter().flat_map(|point| world.disks(point.host)).map(|disk| disk.salvage("")) {
             if disk.exists(SEGMENTS)? {
                 sources.add_disk(Arc::new(disk))?;
@@ -159,7 +159,7 @@ impl<'a> Extraction<'a> {
             retirements.push(Retirement::of(point, state)?);
         }
         Ok(Self {
-            site,
+            ctx,
             archive,
             buckets: merged(world, &points, &retirements)?,
             objects: merged(world, &points, &retirements)?,
@@ -187,7 +187,7 @@ impl<'a> Extraction<'a> {
             {
                 let is_read =
                     self.read(object).with_context(|| format!("[{}] {}", object.key, object.version.id))?;
-                self.site.tally(if is_read {
+                self.ctx.tally(if is_read {
                     "points: objects extracted"
                 } else {
                     "points: objects reported as missing"
@@ -201,7 +201,7 @@ impl<'a> Extraction<'a> {
     /// An index shard that none of the nodes had must be reported as a gap.
     fn check_gaps(&self, bucket: &Bucket) -> anyhow::Result<()> {
         let Some(row) = self.buckets.iter().find(|row| row.id == bucket.id) else { return Ok(()) };
-        let (world, mut served) = (&self.site.world, BTreeSet::new());
+        let (world, mut served) = (&self.ctx.world, BTreeSet::new());
         for point in &self.points {
             served.extend(partitions(point)?);
         }
@@ -300,7 +300,7 @@ impl<'a> Extraction<'a> {
                 .flat_map(|row| &row.blocks)
                 .collect(),
         };
-        let intact = self.points.iter().filter(|point| !self.site.world.losses(point.host).has_lost_blocks);
+        let intact = self.points.iter().filter(|point| !self.ctx.world.losses(point.host).has_lost_blocks);
         let mut stored_bytes = 0;
         for block in blocks {
             let shares = intact.clone().map(|point| indexed_share(&*point.model, &block.hash));

@@ -1,7 +1,7 @@
 //! Follows the recovery points of one node, and checks that none is deleted before its retention ends.
 
 use super::contents::Point;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::net::HostId;
 use anyhow::ensure;
 use hayloft_common::codec;
@@ -26,7 +26,7 @@ struct Guarantee {
 }
 
 pub(super) struct NodeHistory {
-    site: Site,
+    ctx: SimContext,
     host: HostId,
     /// Database snapshots from each commit at which a point may have been taken, by sequence number. A number can have several snapshots, because
     /// rolled-back and cloned nodes reuse numbers.
@@ -42,9 +42,9 @@ pub(super) struct NodeHistory {
 }
 
 impl NodeHistory {
-    pub(super) fn new(site: Site, host: HostId) -> Self {
+    pub(super) fn new(ctx: SimContext, host: HostId) -> Self {
         Self {
-            site,
+            ctx,
             host,
             snapshots: BTreeMap::new(),
             listed: BTreeSet::new(),
@@ -76,7 +76,7 @@ impl NodeHistory {
 
     /// Returns the points whose retention ends before the next poll, and forgets them.
     pub(super) fn poll(&mut self, next_in: Duration) -> anyhow::Result<Vec<Point>> {
-        let world = self.site.world.clone();
+        let world = self.ctx.world.clone();
         let (losses, now) = (world.losses(self.host), world.log.now());
         if std::mem::replace(&mut self.mirror_resets, losses.mirror_resets) != losses.mirror_resets {
             self.guarantees.clear();
@@ -100,14 +100,14 @@ impl NodeHistory {
     }
 
     fn follow_status(&mut self, status: &RecoveryStatus) {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let new: Vec<_> = status.points.iter().filter(|point| self.listed.insert(point.id)).collect();
         for point in &new {
             let kind = if point.is_daily { "daily" } else { "extra" };
             world
                 .log
                 .event("t", format!("{} lists the {kind} point {:016x}", world.name(self.host), point.id));
-            self.site.tally(&format!("points: {kind}"));
+            self.ctx.tally(&format!("points: {kind}"));
             self.guarantees.insert(point.id, Guarantee::default());
         }
         for (id, guarantee) in &mut self.guarantees {

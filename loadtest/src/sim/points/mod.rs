@@ -12,7 +12,7 @@ mod history;
 mod tests;
 
 use super::admin::AdminClient;
-use super::clients::Site;
+use super::clients::SimContext;
 use super::inspect::rows_of;
 use super::net::HostId;
 use super::world::World;
@@ -41,17 +41,17 @@ const EXTRACTED_FRACTION: f64 = 0.08;
 /// Tracks and checks the recovery points of all nodes. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Monitor {
-    site: Site,
+    ctx: SimContext,
     nodes: Arc<Mutex<Vec<NodeHistory>>>,
 }
 
 impl Monitor {
     /// Must be called before any node starts.
-    pub(super) fn start(site: &Site) -> Self {
-        let monitor = Self::new(site);
+    pub(super) fn start(ctx: &SimContext) -> Self {
+        let monitor = Self::new(ctx);
         let this = monitor.clone();
-        site.world.tester.spawn("point monitor", async move {
-            let random = &mut this.site.world.rng("extraction");
+        ctx.world.tester.spawn("point monitor", async move {
+            let random = &mut this.ctx.world.rng("extraction");
             // A violation usually lasts, so only the first is reported.
             while this.report(this.poll(random)) {
                 sleep(POLL_INTERVAL).await;
@@ -60,11 +60,11 @@ impl Monitor {
         monitor
     }
 
-    fn new(site: &Site) -> Self {
-        let nodes = site.world.storage_hosts().map(|host| NodeHistory::new(site.clone(), host)).collect();
-        let monitor = Self { site: site.clone(), nodes: Arc::new(Mutex::new(nodes)) };
+    fn new(ctx: &SimContext) -> Self {
+        let nodes = ctx.world.storage_hosts().map(|host| NodeHistory::new(ctx.clone(), host)).collect();
+        let monitor = Self { ctx: ctx.clone(), nodes: Arc::new(Mutex::new(nodes)) };
         let this = monitor.clone();
-        site.world.on_commit(move |commit| {
+        ctx.world.on_commit(move |commit| {
             if commit.may_begin_state() {
                 let recorded = this.nodes.lock()[commit.host].record(commit.after.snapshot());
                 this.report(recorded);
@@ -75,16 +75,16 @@ impl Monitor {
 
     /// Records an error as a violation. Returns whether `result` was `Ok`.
     fn report(&self, result: anyhow::Result<()>) -> bool {
-        result.map_err(|error| self.site.world.fault(format!("recovery points: {error:#}"))).is_ok()
+        result.map_err(|error| self.ctx.world.fail_run(format!("recovery points: {error:#}"))).is_ok()
     }
 
     fn poll(&self, random: &mut StdRng) -> anyhow::Result<()> {
         let mut ending = Vec::new();
         for (host, node) in self.nodes.lock().iter_mut().enumerate() {
-            ending.extend(node.poll(POLL_INTERVAL).with_context(|| self.site.world.name(host))?);
+            ending.extend(node.poll(POLL_INTERVAL).with_context(|| self.ctx.world.name(host))?);
         }
         for point in ending {
-            point.check(&self.site)?;
+            point.check(&self.ctx)?;
             if random.random_bool(EXTRACTED_FRACTION) {
                 self.extract(point, random)?;
             }
@@ -101,18 +101,18 @@ impl Monitor {
                 points.extend(node.points().choose(random));
             }
         }
-        extraction::check(&self.site, &points).map(drop)
+        extraction::check(&self.ctx, &points).map(drop)
     }
 
     /// Waits until the mirrors are up to date, the earlier points have expired, and their blocks are freed.
     pub(super) async fn check_quiescent(&self) {
-        let world = &self.site.world;
+        let world = &self.ctx.world;
         let workers = &world.knobs.workers;
         let end =
             world.log.now() + world.knobs.convergence_timeout() + workers.recovery_point_retention + MAX_LAG;
         let mut hosts: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_gone(*host)).collect();
         while let Some(&host) = hosts.last()
-            && world.faults().is_empty()
+            && world.violations().is_empty()
         {
             match check_quiescent_node(world, host) {
                 Ok(()) => drop(hosts.pop()),
@@ -124,16 +124,16 @@ impl Monitor {
 
     /// Checks the points that must still be restorable.
     pub(super) fn finish(&self) {
-        if self.site.world.faults().is_empty() {
+        if self.ctx.world.violations().is_empty() {
             self.report(self.check_all());
         }
     }
 
     fn check_all(&self) -> anyhow::Result<()> {
-        let random = &mut self.site.world.rng("last extraction");
+        let random = &mut self.ctx.world.rng("last extraction");
         self.poll(random)?;
         let points: Vec<Point> = self.nodes.lock().iter().flat_map(NodeHistory::points).collect();
-        points.iter().try_for_each(|point| point.check(&self.site))?;
+        points.iter().try_for_each(|point| point.check(&self.ctx))?;
         points.into_iter().choose(random).map_or(Ok(()), |point| self.extract(point, random))
     }
 }
@@ -154,15 +154,15 @@ fn check_quiescent_node(world: &World, host: HostId) -> anyhow::Result<()> {
 }
 
 /// The operator turns points on, and takes extra ones.
-pub(super) async fn operate(site: Site, until: Duration) {
-    let (world, random) = (&site.world, &mut site.world.rng("point commands"));
+pub(super) async fn operate(ctx: SimContext, until: Duration) {
+    let (world, random) = (&ctx.world, &mut ctx.world.rng("point commands"));
     let mut endpoint = Endpoint::EnableRecoveryPoints;
     while world.log.now() < until {
         sleep(Duration::from_millis(random.random_range(0..MAX_OPERATOR_PAUSE_MS))).await;
         let admin = AdminClient { world, gateway: random.random_range(0..world.knobs.gateways.len()) };
         // The command may fail because of injected faults. The admin client logs the failure.
         if admin.post(endpoint, Value::Null).await.is_ok() {
-            site.tally(&format!("operator: {} done", endpoint.name()));
+            ctx.tally(&format!("operator: {} done", endpoint.name()));
         }
         endpoint = if random.random_bool(0.3) {
             Endpoint::EnableRecoveryPoints

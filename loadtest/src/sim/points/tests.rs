@@ -18,7 +18,7 @@ const RETENTION: Duration = Duration::from_mins(3);
 
 impl Monitor {
     async fn watch(&self, time: Duration) -> anyhow::Result<()> {
-        let random = &mut self.site.world.rng("extraction");
+        let random = &mut self.ctx.world.rng("extraction");
         for _ in 0..time.as_secs() {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.poll(random)?;
@@ -28,7 +28,7 @@ impl Monitor {
 
     /// Deletes the object, and checks that it can still be extracted from node 0's recovery points after garbage collection.
     async fn delete(&self) -> anyhow::Result<()> {
-        assert!(self.site.delete("t", 0, KEY, false).await);
+        assert!(self.ctx.delete("t", 0, KEY, false).await);
         self.watch(MINUTE).await?;
         assert!(self.retained_bytes() > 0);
         self.check_extractable()
@@ -37,14 +37,14 @@ impl Monitor {
     fn check_extractable(&self) -> anyhow::Result<()> {
         let mut has_key = false;
         for point in self.nodes.lock()[0].points() {
-            has_key |= extraction::check(&self.site, &[point])?.contains(KEY);
+            has_key |= extraction::check(&self.ctx, &[point])?.contains(KEY);
         }
         ensure!(has_key, "no point has the object");
         Ok(())
     }
 
     fn retained_bytes(&self) -> u64 {
-        self.site.world.background(0).unwrap().recovery.status().retained_bytes
+        self.ctx.world.background(0).unwrap().recovery.status().retained_bytes
     }
 }
 
@@ -69,12 +69,12 @@ fn run(
         workers.recovery_points = Some(true);
         change(knobs);
     };
-    QuietCluster::with(change).bug(bug).run(|site| async move {
-        let (monitor, world) = (Monitor::new(&site), &site.world);
+    QuietCluster::with(change).bug(bug).run(|ctx| async move {
+        let (monitor, world) = (Monitor::new(&ctx), &ctx.world);
         // Restart the nodes, because the monitor observes only nodes that start after it was created.
         world.storage_hosts().for_each(|host| restart(world, host, || {}));
         monitor.watch(INTERVAL).await?;
-        assert!(site.put("t", 0, KEY, 3 * BLOCK as u64, 0).await);
+        assert!(ctx.put("t", 0, KEY, 3 * BLOCK as u64, 0).await);
         monitor.watch(MAX_LAG).await?;
         test(&monitor, world).await
     })
@@ -89,7 +89,7 @@ fn assert_detected(bug: Bug, symptom: &str, test: impl AsyncFn(&Monitor, &World)
 #[test]
 fn the_mirror_gets_the_changes_from_just_before_a_crash() {
     assert_detected(Bug::MirrorSkipsComparison, "differs from the database", async |monitor, world| {
-        assert!(monitor.site.put("t", 0, "late", 100, 0).await);
+        assert!(monitor.ctx.put("t", 0, "late", 100, 0).await);
         restart(world, 0, || {});
         monitor.watch(MAX_LAG).await?;
         check_quiescent_node(world, 0)
@@ -121,7 +121,7 @@ fn a_full_disk_keeps_its_points() {
         monitor.delete().await?;
         let disk = world.disk(0, 0);
         disk.set_capacity(disk.used() + world.knobs.blocks.disk_reserve * 3 / 4);
-        assert!(monitor.site.put("t", 0, "more", 3 * BLOCK as u64, 0).await);
+        assert!(monitor.ctx.put("t", 0, "more", 3 * BLOCK as u64, 0).await);
         monitor.watch(MINUTE).await?;
         monitor.check_extractable()
     });
@@ -131,22 +131,22 @@ fn a_full_disk_keeps_its_points() {
 #[test]
 fn a_restored_node_joins_no_quorum_before_it_has_caught_up() {
     assert_detected(Bug::RestoredNodeTrusted, "has come back", async |monitor, world| {
-        let site = &monitor.site;
+        let ctx = &monitor.ctx;
         world.crash(2, true, 0);
-        assert!(site.delete("t", 0, KEY, false).await);
+        assert!(ctx.delete("t", 0, KEY, false).await);
         world.crash(1, true, 0);
         restart(world, 0, || world.metadata(0).wipe());
         monitor.watch(INTERVAL).await?;
         world.start(2);
         monitor.watch(MINUTE).await?;
         ensure!(
-            !matches!(site.get("t", 0, KEY, None).await, Ok(State::Present { .. })),
+            !matches!(ctx.get("t", 0, KEY, None).await, Ok(State::Present { .. })),
             "a deleted object has come back"
         );
         world.start(1);
         monitor.watch(5 * MINUTE).await?;
         assert!(!world.is_refilling(0));
-        assert_eq!(site.get("t", 0, KEY, None).await?, State::Absent);
+        assert_eq!(ctx.get("t", 0, KEY, None).await?, State::Absent);
         Ok(())
     });
 }
@@ -197,7 +197,7 @@ fn a_removed_node_keeps_its_points() {
         admin.post(Endpoint::ApplyClusterLayout, json!({ "version": 2 })).await?;
         let points: Vec<_> = monitor.nodes.lock()[0].points().collect();
         monitor.watch(2 * RETENTION).await?;
-        let has_object = |point| extraction::check(&monitor.site, &[point]).unwrap().contains(KEY);
+        let has_object = |point| extraction::check(&monitor.ctx, &[point]).unwrap().contains(KEY);
         assert!(points.into_iter().any(has_object));
         Ok(())
     };

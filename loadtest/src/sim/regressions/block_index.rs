@@ -2,7 +2,7 @@
 
 use super::{MINUTE, is_serving, scenario, wait_until};
 use crate::history::State;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::quiet::BLOCK;
 use crate::sim::world::World;
 use hayloft_storage::meta::format::INDEX_KEY;
@@ -10,17 +10,17 @@ use hayloft_storage::meta::{Batch, Direction, KeyRange, Space, Step};
 use tokio::time::sleep;
 
 /// Stores an object of several blocks, which then exist on node 0 only.
-async fn leave_last_copy(site: &Site) {
-    assert!(site.put("t", 0, "key", 4 * BLOCK as u64, 0).await);
+async fn leave_last_copy(ctx: &SimContext) {
+    assert!(ctx.put("t", 0, "key", 4 * BLOCK as u64, 0).await);
     sleep(MINUTE).await;
-    (1..3).for_each(|host| site.world.disk(host, 0).unplug());
+    (1..3).for_each(|host| ctx.world.disk(host, 0).unplug());
 }
 
-async fn assert_survives(site: &Site) {
-    wait_until("the node serves", 10 * MINUTE, || is_serving(&site.world, 0)).await;
+async fn assert_survives(ctx: &SimContext) {
+    wait_until("the node serves", 10 * MINUTE, || is_serving(&ctx.world, 0)).await;
     // Long enough for compaction and a block scan.
     sleep(5 * MINUTE).await;
-    assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+    assert!(matches!(ctx.get("t", 0, "key", None).await, Ok(State::Present { .. })));
 }
 
 /// Leaves node 0 as an interrupted rebuild or a restored snapshot does: its index lacks a block, and is marked as incomplete.
@@ -49,9 +49,9 @@ fn a_known_disk_that_was_unplugged_during_an_index_rebuild_keeps_its_blocks() {
 }
 
 fn start_without_disk(stop: fn(&World)) {
-    scenario(move |site| async move {
-        let world = &site.world;
-        leave_last_copy(&site).await;
+    scenario(move |ctx| async move {
+        let world = &ctx.world;
+        leave_last_copy(&ctx).await;
         stop(world);
         world.disk(0, 0).unplug();
         world.start(0);
@@ -63,17 +63,17 @@ fn start_without_disk(stop: fn(&World)) {
         assert!(world.needs_restart(0));
         world.crash(0, true, 0);
         world.start(0);
-        assert_survives(&site).await;
+        assert_survives(&ctx).await;
     });
 }
 
 #[test]
 fn a_start_completes_an_interrupted_rebuild() {
-    scenario(|site| async move {
-        let world = &site.world;
-        leave_last_copy(&site).await;
+    scenario(|ctx| async move {
+        let world = &ctx.world;
+        leave_last_copy(&ctx).await;
         outdate_index(world);
         world.start(0);
-        assert_survives(&site).await;
+        assert_survives(&ctx).await;
     });
 }

@@ -18,13 +18,13 @@ fn a_download_of_an_overwritten_object_can_finish_within_the_grace_whatever_its_
             (knobs.workers.drop_delay, knobs.workers.takeover_delay) = (SECOND, SECOND);
             knobs.workers.block_grace = 2 * MINUTE;
         };
-        scenario_with(change, |site| async move {
-            let (world, size) = (&site.world, blocks * BLOCK);
+        scenario_with(change, |ctx| async move {
+            let (world, size) = (&ctx.world, blocks * BLOCK);
             let gateway = world.running_gateway(0).unwrap().gateway;
             let bucket = gateway.control.resolve(BUCKET).await.unwrap();
-            assert!(site.put("t", 0, "key", size as u64, 0).await);
+            assert!(ctx.put("t", 0, "key", size as u64, 0).await);
             let object = gateway.objects.open_at(&bucket, "key", None, None).await.unwrap();
-            assert!(site.put("t", 0, "key", 1, 0).await);
+            assert!(ctx.put("t", 0, "key", 1, 0).await);
             sleep(110 * SECOND).await;
             let pieces: Vec<_> = object.read(0..u64::MAX).try_collect().await.unwrap();
             assert_eq!(pieces.concat().len(), size);

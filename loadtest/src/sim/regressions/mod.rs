@@ -11,7 +11,7 @@ mod references;
 mod simulator;
 mod versions;
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::knobs::Knobs;
 use super::net::HostId;
 use super::quiet::{MINUTE, QuietCluster, SECOND};
@@ -23,11 +23,14 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `test` on a cluster with one gateway and no random faults.
-fn scenario<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
+fn scenario<F: Future<Output = ()>>(test: impl FnOnce(SimContext) -> F) {
     scenario_with(|_| {}, test);
 }
 
-fn scenario_with<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
+fn scenario_with<F: Future<Output = ()>>(
+    change: impl FnOnce(&mut Knobs),
+    test: impl FnOnce(SimContext) -> F,
+) {
     let change = |knobs: &mut Knobs| {
         knobs.victims = None;
         change(knobs);

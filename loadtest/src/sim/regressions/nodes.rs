@@ -22,9 +22,9 @@ use tokio::time::sleep;
 fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
     const WIPED: HostId = 0;
     const UNPLUGGED: HostId = 1;
-    scenario(|site| async move {
-        let world = &site.world;
-        assert!(site.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
+    scenario(|ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
         sleep(5 * SECOND).await;
         world.crash(WIPED, true, 0);
         world.crash(UNPLUGGED, true, 0);
@@ -43,7 +43,7 @@ fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
         })
         .await;
         world.crash(2, true, 0);
-        assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+        assert!(matches!(ctx.get("t", 0, "key", None).await, Ok(State::Present { .. })));
     });
 }
 
@@ -55,8 +55,8 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
         knobs.members.kind = Members::Roster;
         assert_eq!((knobs.add_node(0, 0), knobs.add_bridge(0, 0)), (NEW, BRIDGE));
     };
-    scenario_with(change, |site| async move {
-        let world = &site.world;
+    scenario_with(change, |ctx| async move {
+        let world = &ctx.world;
         // The bridge learns that a phase is complete before the storage nodes can agree on the next one.
         for from in 0..BRIDGE {
             (0..BRIDGE).for_each(|to| world.network.set_extra_delay(from, to, SECOND));
@@ -82,11 +82,11 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
 fn verify_passes_after_a_replica_has_missed_a_write() {
     let change = |knobs: &mut Knobs| (knobs.rpc.max_bridged, knobs.versions) = (0, false);
     for behind in 0..GATEWAY {
-        scenario_with(change, |site| async move {
-            let (world, links) = (&site.world, [(GATEWAY, behind), (behind, GATEWAY)]);
+        scenario_with(change, |ctx| async move {
+            let (world, links) = (&ctx.world, [(GATEWAY, behind), (behind, GATEWAY)]);
             world.network.cut(&links);
             sleep(MINUTE).await;
-            assert!(site.put("t", 0, "key", 100, 0).await);
+            assert!(ctx.put("t", 0, "key", 100, 0).await);
             world.network.heal(&links);
             sleep(MINUTE).await;
             assert!(rows_of(&*world.metadata_view(behind).unwrap(), TableId::Object).unwrap().is_empty());

@@ -2,7 +2,7 @@
 //! passed since its last renewal.
 
 use super::{SECOND, scenario_with, wait_until};
-use crate::sim::clients::{BUCKET, Site};
+use crate::sim::clients::{BUCKET, SimContext};
 use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
@@ -37,13 +37,13 @@ async fn store(world: &World, host: HostId, row: &impl Row) {
 }
 
 /// Creates or renews a reference of `version` on these nodes.
-async fn add_reference(site: &Site, hosts: &[HostId], version: VersionId) {
-    let bucket = site.world.running_gateway(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
+async fn add_reference(ctx: &SimContext, hosts: &[HostId], version: VersionId) {
+    let bucket = ctx.world.running_gateway(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
     let owner = BlockOwner::Object { bucket: bucket.id(), shard: bucket.shard_of(KEY), key: KEY.into() };
     let (block, class) = (Hash::of(b"block"), StorageClass::Standard);
     let row = BlockRefRow { block, version, created_ms: 0, owner, deleted: false, class };
     for host in hosts {
-        store(&site.world, *host, &row).await;
+        store(&ctx.world, *host, &row).await;
     }
 }
 
@@ -63,11 +63,11 @@ async fn assert_collected_within(world: &World, timeout: Duration) {
 
 #[test]
 fn a_postponed_check_does_not_count_as_a_renewal() {
-    scenario_with(short_age_limit, |site| async move {
-        let world = &site.world;
-        add_reference(&site, &[0, 1, 2], UNCOMMITTED).await;
+    scenario_with(short_age_limit, |ctx| async move {
+        let world = &ctx.world;
+        add_reference(&ctx, &[0, 1, 2], UNCOMMITTED).await;
         sleep(AGE_LIMIT / 2).await;
-        add_reference(&site, &[1, 2], UNCOMMITTED).await;
+        add_reference(&ctx, &[1, 2], UNCOMMITTED).await;
         let before = queued_times(world);
         assert!(before[0] < before[1], "the first node has missed the renewal");
         wait_until("the first node postpones its check", AGE_LIMIT, || queued_times(world)[0] != before[0])
@@ -81,10 +81,10 @@ fn a_postponed_check_does_not_count_as_a_renewal() {
 #[test]
 fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
     const HOUR_MICROS: i64 = 3_600_000_000;
-    scenario_with(short_age_limit, |site| async move {
-        let world = &site.world;
+    scenario_with(short_age_limit, |ctx| async move {
+        let world = &ctx.world;
         world.storage_hosts().for_each(|host| world.set_clock(host, HOUR_MICROS));
-        add_reference(&site, &[0, 1, 2], UNCOMMITTED).await;
+        add_reference(&ctx, &[0, 1, 2], UNCOMMITTED).await;
         // The workers have to see both jumps of the clock.
         sleep(AGE_LIMIT / 4).await;
         world.storage_hosts().for_each(|host| world.set_clock(host, 0));
@@ -95,14 +95,14 @@ fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
 
 #[test]
 fn a_reference_does_not_age_again_because_replicas_disagreed_on_its_version() {
-    scenario_with(short_age_limit, |site| async move {
-        let world = &site.world;
+    scenario_with(short_age_limit, |ctx| async move {
+        let world = &ctx.world;
         // The object is inline, so deleting it does not delete the reference.
-        assert!(site.put("t", 0, KEY, 1, 0).await);
+        assert!(ctx.put("t", 0, KEY, 1, 0).await);
         let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         let head = gateway.objects.head(&bucket, KEY, None).await.unwrap();
-        add_reference(&site, &[0, 1, 2], head.version.id).await;
+        add_reference(&ctx, &[0, 1, 2], head.version.id).await;
         let stamp = Stamp { micros: head.stamp.micros + 1, ..head.stamp };
         let tombstone = ObjectRow::current(
             bucket.id(),

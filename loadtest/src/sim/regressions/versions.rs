@@ -14,8 +14,8 @@ use tokio::time::sleep;
 #[test]
 fn many_deleted_versions_of_one_key_are_collected() {
     let change = |knobs: &mut Knobs| (knobs.versions, knobs.workers.takeover_delay) = (true, SECOND);
-    scenario_with(change, |site| async move {
-        let world = &site.world;
+    scenario_with(change, |ctx| async move {
+        let world = &ctx.world;
         let pause_collection = |is_paused| {
             for host in world.storage_hosts() {
                 world.background(host).unwrap().workers.get(drop_versions::NAME).unwrap().pause(is_paused);
@@ -25,7 +25,7 @@ fn many_deleted_versions_of_one_key_are_collected() {
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         pause_collection(true);
         for len in 5_000..5_032 {
-            let version = Some(put(&site, 0, "key", len, None, Duration::ZERO).await.unwrap().version);
+            let version = Some(put(&ctx, 0, "key", len, None, Duration::ZERO).await.unwrap().version);
             let deletion = Deletion { key: "key".into(), version, condition: None, bypass: false };
             gateway.objects.remove(&bucket, deletion).await.unwrap();
         }

@@ -5,7 +5,7 @@ mod cost;
 mod phases;
 mod solver;
 
-use super::clients::Site;
+use super::clients::SimContext;
 use super::contend::CasHistory;
 use super::knobs::Knobs;
 use super::log::Log;
@@ -67,9 +67,9 @@ async fn simulate(args: &ScaleArgs) -> Result<IdleCost> {
         Knobs::at_scale(seed, usize::from(args.nodes), Duration::from_secs(args.anti_entropy_seconds));
     println!("{} storage nodes, {} partitions, seed {seed}", args.nodes, 1_u32 << knobs.partition_bits);
     let options = Options { seed, ..Options::default() };
-    let site = Site::new(World::new(&options, knobs, Log::new(Instant::now(), false)));
-    let cost = Box::pin(phases::run(&site, Duration::from_secs(args.idle_seconds))).await;
-    let report = report(&site, &CasHistory::default());
+    let ctx = SimContext::new(World::new(&options, knobs, Log::new(Instant::now(), false)));
+    let cost = Box::pin(phases::run(&ctx, Duration::from_secs(args.idle_seconds))).await;
+    let report = report(&ctx, &CasHistory::default());
     if let Some(path) = &args.log {
         std::fs::write(path, &report.log).with_context(|| format!("cannot write {}", path.display()))?;
     }

@@ -2,7 +2,7 @@
 
 use super::cost::{self, IdleCost};
 use crate::cluster::usage_of;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults::ledger::Ledger;
 use crate::sim::log::FAULT;
 use crate::sim::run::{check_availability, check_quiescent, set_up};
@@ -27,19 +27,19 @@ const APPLY_ATTEMPTS: usize = 60;
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Runs all phases, and stops after the first in which something went wrong.
-pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
-    let world = &site.world;
+pub(super) async fn run(ctx: &SimContext, idle: Duration) -> Result<IdleCost> {
+    let world = &ctx.world;
     for spare in world.knobs.roles..world.knobs.storage.len() {
         world.set_host_status(spare, HostStatus::Spare);
     }
     set_up(world).await.context("the cold start failed")?;
     finish_phase(world, "cold start")?;
 
-    for key in site.keys() {
+    for key in ctx.keys() {
         let len = 2 * world.knobs.domain.block_size as u64;
-        ensure!(site.put("t", 0, &key, len, 0).await, "the first write of [{key}] failed");
+        ensure!(ctx.put("t", 0, &key, len, 0).await, "the first write of [{key}] failed");
     }
-    load(site).await;
+    load(ctx).await;
     finish_phase(world, "clients")?;
 
     sleep(COOL_DOWN).await;
@@ -47,18 +47,18 @@ pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
     println!("{}", cost.row());
     finish_phase(world, "idle")?;
 
-    under_load(site, Box::pin(lose_zone(world))).await;
+    under_load(ctx, Box::pin(lose_zone(world))).await;
     finish_phase(world, "zone lost and back")?;
 
-    under_load(site, Box::pin(replace_nodes(world))).await?;
+    under_load(ctx, Box::pin(replace_nodes(world))).await?;
     finish_phase(world, "a tenth replaced")?;
 
-    check_availability(site).await;
+    check_availability(ctx).await;
     settle::settle(world, &Ledger::new(1)).await;
     finish_phase(world, "convergence")?;
 
-    check_quiescent(site).await;
-    health::check(site).await;
+    check_quiescent(ctx).await;
+    health::check(ctx).await;
     finish_phase(world, "reads and status")?;
     Ok(cost)
 }
@@ -74,21 +74,21 @@ fn finish_phase(world: &World, name: &str) -> Result<()> {
         usage.peak_kib >> 10,
         sent >> 20
     );
-    ensure!(world.faults().is_empty(), "a check failed in the phase \"{name}\": see above");
+    ensure!(world.violations().is_empty(), "a check failed in the phase \"{name}\": see above");
     Ok(())
 }
 
-async fn load(site: &Site) {
-    let world = &site.world;
+async fn load(ctx: &SimContext) {
+    let world = &ctx.world;
     let until = world.log.now() + LOAD_PERIOD;
-    let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
+    let clients = (0..world.knobs.clients).map(|client| workload::run(ctx.clone(), client, until));
     crate::workload::run_concurrently(&world.tester, "client", clients).await;
     // Advance the random streams, or the next call would send the same requests again.
     world.next_round();
 }
 
 /// Keeps the clients working until `event` is over.
-async fn under_load<T>(site: &Site, event: impl Future<Output = T>) -> T {
+async fn under_load<T>(ctx: &SimContext, event: impl Future<Output = T>) -> T {
     let is_over = Cell::new(false);
     let event = async {
         // Delay the event, so that requests are in flight when it begins.
@@ -99,7 +99,7 @@ async fn under_load<T>(site: &Site, event: impl Future<Output = T>) -> T {
     };
     let clients = async {
         while !is_over.get() {
-            load(site).await;
+            load(ctx).await;
         }
     };
     futures::future::join(event, clients).await.0

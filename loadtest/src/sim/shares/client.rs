@@ -4,7 +4,7 @@
 use super::holdings;
 use super::monitor::{Event, Monitor};
 use crate::history::State;
-use crate::sim::clients::{Failure, Site};
+use crate::sim::clients::{Failure, SimContext};
 use crate::sim::content::ContentSpec;
 use futures::TryStreamExt as _;
 use hayloft_common::hash::Hash;
@@ -31,8 +31,8 @@ impl Client {
         Self { monitor: monitor.clone(), random: monitor.world().rng(actor), actor: actor.to_owned() }
     }
 
-    fn site(&self) -> &Site {
-        &self.monitor.site
+    fn ctx(&self) -> &SimContext {
+        &self.monitor.ctx
     }
 
     fn gateway(&mut self) -> usize {
@@ -41,7 +41,7 @@ impl Client {
     }
 
     fn key(&mut self) -> String {
-        let mut keys = self.site().keys();
+        let mut keys = self.ctx().keys();
         keys.swap_remove(self.random.random_range(0..keys.len()))
     }
 
@@ -64,7 +64,7 @@ impl Client {
 
     /// A content that no other object has.
     pub(super) fn fresh(&self, key: &str) -> ContentSpec {
-        let generation = self.site().history.generation();
+        let generation = self.ctx().history.generation();
         ContentSpec::fresh(key, generation, self.len(generation))
     }
 
@@ -85,42 +85,42 @@ impl Client {
     }
 
     pub(super) async fn put(&mut self, key: &str, content: &ContentSpec, class: StorageClass) -> bool {
-        let (gateway, site) = (self.gateway(), self.site().with_class(class));
-        let spec = ContentSpec { generation: site.history.generation(), ..content.clone() };
-        self.announce(site.put_content(&self.actor, gateway, key, spec, 0).await)
+        let (gateway, ctx) = (self.gateway(), self.ctx().with_class(class));
+        let spec = ContentSpec { generation: ctx.history.generation(), ..content.clone() };
+        self.announce(ctx.put_content(&self.actor, gateway, key, spec, 0).await)
     }
 
     pub(super) async fn copy(&mut self, from: &str, to: &str, class: StorageClass) {
-        let (gateway, site) = (self.gateway(), self.site().with_class(class));
-        self.announce(site.copy(&self.actor, gateway, from, to).await);
+        let (gateway, ctx) = (self.gateway(), self.ctx().with_class(class));
+        self.announce(ctx.copy(&self.actor, gateway, from, to).await);
     }
 
-    async fn upload(&mut self, site: &Site, key: &str, len: u64) -> bool {
-        let is_acknowledged = site.multipart(&self.actor, &mut self.random, key, len).await;
+    async fn upload(&mut self, ctx: &SimContext, key: &str, len: u64) -> bool {
+        let is_acknowledged = ctx.multipart(&self.actor, &mut self.random, key, len).await;
         self.announce(is_acknowledged)
     }
 
     pub(super) async fn delete(&mut self, key: &str) {
         let gateway = self.gateway();
-        self.site().delete(&self.actor, gateway, key, false).await;
+        self.ctx().delete(&self.actor, gateway, key, false).await;
     }
 
     /// Converts the current version to the coded class, as a lifecycle rule does.
     async fn transition(&self, gateway: usize, key: &str) {
         let name = key.to_owned();
-        let done = self.site().call_on_bucket(gateway, move |gateway, bucket| async move {
+        let done = self.ctx().call_on_bucket(gateway, move |gateway, bucket| async move {
             let head = gateway.objects.head(&bucket, &name, None).await?;
             gateway.objects.transition(&bucket, &name, head.version.id).await
         });
         let done = done.await;
-        self.site().count("transition", &done);
+        self.ctx().count("transition", &done);
         self.monitor.world().log.event(&self.actor, format!("transition [{key}]: {done:?}"));
     }
 
     /// Reads `len` bytes from the fraction `at` of an object.
     async fn read_range(&self, gateway: usize, key: &str, at: f64, len: u64) {
         let name = key.to_owned();
-        let read = self.site().call_on_bucket(gateway, move |gateway, bucket| async move {
+        let read = self.ctx().call_on_bucket(gateway, move |gateway, bucket| async move {
             let object = gateway.objects.open_at(&bucket, &name, None, None).await?;
             let Some(spec) = ContentSpec::of(&object.head) else { return Ok(false) };
             let start = (spec.len as f64 * at) as u64;
@@ -129,9 +129,9 @@ impl Client {
             Ok(spec.bytes(range) == pieces.concat())
         });
         let read = read.await;
-        self.site().count("range read", &read);
+        self.ctx().count("range read", &read);
         if matches!(read, Ok(false)) {
-            self.site().record_violation(
+            self.ctx().record_violation(
                 key,
                 format!("wrong bytes in a range of {len} bytes at {at:.3} of the object"),
             );
@@ -146,9 +146,9 @@ impl Client {
 
     async fn read(&self, gateway: usize, key: &str) -> Result<(), Failure> {
         let needs_rebuild = !self.monitor.blocks_of(key).iter().all(|block| self.has_whole_copy(block));
-        let state = self.site().get(&self.actor, gateway, key, None).await?;
+        let state = self.ctx().get(&self.actor, gateway, key, None).await?;
         if needs_rebuild && state != State::Absent {
-            self.site().tally("shares: rebuilt reads");
+            self.ctx().tally("shares: rebuilt reads");
         }
         Ok(())
     }
@@ -157,11 +157,12 @@ impl Client {
     pub(super) async fn read_all(&self, gateway: usize, timeout: Duration) {
         let world = self.monitor.world();
         let end = world.log.now() + timeout;
-        for key in self.site().history.snapshot().keys() {
+        for key in self.ctx().history.snapshot().keys() {
             while let Err(failure) = self.read(gateway, key).await {
                 if world.log.now() > end {
-                    return world
-                        .fault(format!("gateway {gateway} cannot read [{key}] after one loss: {failure}"));
+                    return world.fail_run(format!(
+                        "gateway {gateway} cannot read [{key}] after one loss: {failure}"
+                    ));
                 }
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -170,7 +171,7 @@ impl Client {
 
     /// Writes every key once, and some objects that are never overwritten.
     pub(super) async fn fill(mut self) {
-        for key in self.site().keys().into_iter().chain((0..3).map(|n| format!("kept/{n}"))) {
+        for key in self.ctx().keys().into_iter().chain((0..3).map(|n| format!("kept/{n}"))) {
             let (content, class) = (self.content(&key), self.class());
             self.put(&key, &content, class).await;
         }
@@ -179,9 +180,9 @@ impl Client {
     /// Completes a multipart upload of two parts, which is never overwritten.
     pub(super) async fn upload_large(mut self) {
         let (class, len) = (self.coded_if_on(), MIN_PART_SIZE + self.len(3));
-        let site = self.site().with_class(class);
-        if self.upload(&site, "kept/large", len).await {
-            site.tally("shares: uploads of several parts");
+        let ctx = self.ctx().with_class(class);
+        if self.upload(&ctx, "kept/large", len).await {
+            ctx.tally("shares: uploads of several parts");
         }
     }
 
@@ -199,12 +200,12 @@ impl Client {
             9..11 => self.delete(&key).await,
             11..13 if self.coded_if_on() == StorageClass::Coded => self.transition(gateway, &key).await,
             13 => {
-                let (site, len) = (self.site().with_class(class), self.fresh(&key).len);
-                self.upload(&site, &key, len).await;
+                let (ctx, len) = (self.ctx().with_class(class), self.fresh(&key).len);
+                self.upload(&ctx, &key, len).await;
             }
             14 if self.random.random_bool(0.3) => {
-                let (site, len) = (self.site().with_class(class), self.fresh(&key).len);
-                site.abandon(&self.actor, &mut self.random, gateway, &key, len).await;
+                let (ctx, len) = (self.ctx().with_class(class), self.fresh(&key).len);
+                ctx.abandon(&self.actor, &mut self.random, gateway, &key, len).await;
             }
             14..18 => {
                 let (at, len) = (self.random.random_range(0.0..1.0), self.random.random_range(1..=MAX_RANGE));

@@ -46,7 +46,7 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
         let is_victim = |host: &HostId| world.zone(*host) == knobs.destroyed_zone && !world.is_gone(*host);
         let victims: Vec<HostId> = world.storage_hosts().filter(is_victim).collect();
         world.log.event(FAULT, format!("zone z{} is destroyed {moment}", knobs.destroyed_zone));
-        monitor.site.tally(&format!("shares: zones destroyed {moment}"));
+        monitor.ctx.tally(&format!("shares: zones destroyed {moment}"));
         monitor.ledger.lose_zone(&victims);
         for host in victims {
             world.crash(host, resets, 0);
@@ -104,7 +104,7 @@ pub(super) async fn inject_node_loss(monitor: &Monitor, knobs: &ShareKnobs, loss
         return;
     }
     world.log.event(FAULT, format!("{} suffers a loss: {loss:?}", world.name(host)));
-    monitor.site.tally("shares: losses on one node");
+    monitor.ctx.tally("shares: losses on one node");
     if loss != Loss::BitRot {
         world.crash(host, true, random.next_u64());
     }
@@ -119,7 +119,7 @@ pub(super) async fn inject_node_loss(monitor: &Monitor, knobs: &ShareKnobs, loss
         Loss::Metadata => world.lose_metadata(host),
         Loss::Snapshot => {
             if let Some(Err(error)) = snapshot.map(|snapshot| restore(world, host, &*snapshot)) {
-                world.fault(format!("the snapshot of {} cannot be restored: {error}", world.name(host)));
+                world.fail_run(format!("the snapshot of {} cannot be restored: {error}", world.name(host)));
             }
         }
         Loss::Skipped => operator::skip(world, random, host).await,
@@ -134,7 +134,7 @@ async fn snapshot_before_trim(monitor: &Monitor, host: HostId) -> Option<Arc<dyn
     let snapshot = monitor.world().metadata_view(host);
     let is_trim = |event| matches!(event, Event::Trim { host: trimmer, .. } if trimmer == host);
     if monitor.next(TRIM_TIMEOUT, is_trim).await.is_some() {
-        monitor.site.tally("shares: restored snapshots from before a trim");
+        monitor.ctx.tally("shares: restored snapshots from before a trim");
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     snapshot

@@ -41,16 +41,16 @@ pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
     monitor.next(races::TRIM_TIMEOUT, |event| matches!(event, Event::Trim { .. })).await;
     for loss in knobs.loss.into_iter().map(Some).chain([None]) {
         Box::pin(run_fault_phase(monitor, knobs, loss)).await;
-        if world.faults().is_empty() {
+        if world.violations().is_empty() {
             recover(monitor, knobs, loss).await;
         }
-        if !world.faults().is_empty() {
+        if !world.violations().is_empty() {
             return;
         }
         world.next_round();
     }
     if let count @ 1.. = world.forbidden() {
-        world.fault(format!("{count} requests of honest members were forbidden; -vv shows them"));
+        world.fail_run(format!("{count} requests of honest members were forbidden; -vv shows them"));
     }
 }
 
@@ -92,14 +92,14 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     let start = world.log.now();
     reader.read_all(0, READ_TIMEOUT).await;
     if let Err(reason) = operator::finish(monitor, knobs).await {
-        return world.fault(format!("the layout did not stabilize: {reason}"));
+        return world.fail_run(format!("the layout did not stabilize: {reason}"));
     }
     if loss == Some(Loss::BitRot) {
         start_scrub(monitor).await;
     }
     await_refill(world).await;
     settle::converge(world, &monitor.ledger, start).await;
-    if !world.faults().is_empty() {
+    if !world.violations().is_empty() {
         return;
     }
     monitor.check_all();
@@ -115,7 +115,7 @@ async fn await_refill(world: &World) {
     for host in world.storage_hosts() {
         while world.is_refilling(host) {
             if world.log.now() > end {
-                return world.fault(format!("{} does not refill its partitions", world.name(host)));
+                return world.fail_run(format!("{} does not refill its partitions", world.name(host)));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -131,7 +131,7 @@ async fn start_scrub(monitor: &Monitor) {
             None => Err("it does not run".into()),
         };
         if let Err(reason) = started {
-            world.fault(format!("{} cannot start a scrub: {reason}", world.name(host)));
+            world.fail_run(format!("{} cannot start a scrub: {reason}", world.name(host)));
         }
     }
 }
@@ -153,11 +153,11 @@ async fn verify_nodes(monitor: &Monitor) {
         }
         let findings = background.verification.findings();
         if findings.running {
-            world.fault(format!("verify does not finish on {}", world.name(host)));
+            world.fail_run(format!("verify does not finish on {}", world.name(host)));
         } else if findings.wrong.values().sum::<u64>()
             > findings.samples.iter().filter(is_excused).count() as u64
         {
-            world.fault(format!("verify on {} reports {:?}", world.name(host), findings.samples));
+            world.fail_run(format!("verify on {} reports {:?}", world.name(host), findings.samples));
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::holdings;
 use crate::check;
-use crate::sim::clients::Site;
+use crate::sim::clients::SimContext;
 use crate::sim::faults::ledger::Ledger;
 use crate::sim::inspect::open_row;
 use crate::sim::net::HostId;
@@ -60,7 +60,7 @@ struct State {
 /// Observes all commits to check the invariant, and publishes [`Event`]s by which faults are timed. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::sim) struct Monitor {
-    pub(super) site: Site,
+    pub(super) ctx: SimContext,
     /// The nodes that have lost data, and are therefore exempt from the check.
     pub(super) ledger: Ledger,
     state: Arc<Mutex<State>>,
@@ -70,22 +70,22 @@ pub(in crate::sim) struct Monitor {
 
 impl Monitor {
     /// Must be called before any node starts.
-    pub(in crate::sim) fn start(site: &Site) -> Self {
+    pub(in crate::sim) fn start(ctx: &SimContext) -> Self {
         let monitor = Self {
-            site: site.clone(),
+            ctx: ctx.clone(),
             ledger: Ledger::new(1),
             state: Arc::default(),
             keys: Arc::default(),
             events: broadcast::channel(BACKLOG).0,
         };
         let this = monitor.clone();
-        site.world.on_commit(move |commit| this.report(this.observe(commit)));
-        site.world.tester.spawn("share monitor", monitor.clone().poll());
+        ctx.world.on_commit(move |commit| this.report(this.observe(commit)));
+        ctx.world.tester.spawn("share monitor", monitor.clone().poll());
         monitor
     }
 
     pub(super) fn world(&self) -> &World {
-        &self.site.world
+        &self.ctx.world
     }
 
     pub(super) fn announce(&self, event: Event) {
@@ -156,7 +156,7 @@ impl Monitor {
             if is_new_epoch {
                 let (version, phase) = (layout.current.version, layout.phase);
                 world.log.event("t", format!("epoch {epoch}: version {version} is {phase:?}"));
-                self.site.tally("shares: layout epochs");
+                self.ctx.tally("shares: layout epochs");
                 self.announce(Event::Phase);
             }
             if is_new_epoch || has_started {
@@ -171,7 +171,7 @@ impl Monitor {
 
     fn report(&self, result: anyhow::Result<()>) {
         if let Err(error) = result {
-            self.world().fault(format!("P3 cannot be checked: {error:#}"));
+            self.world().fail_run(format!("P3 cannot be checked: {error:#}"));
         }
     }
 
@@ -229,10 +229,10 @@ impl Monitor {
         }
         if !after.covers(before) {
             if holdings::references(commit.after, world.knobs.partition_bits, &block)?.is_empty() {
-                self.site.tally("shares: releases");
+                self.ctx.tally("shares: releases");
             } else if !self.ledger.has_lost(host) {
                 let to = if after == Share::Nothing { "nothing" } else { "a fragment" };
-                self.site.tally(&format!("shares: trims to {to}"));
+                self.ctx.tally(&format!("shares: trims to {to}"));
                 self.announce(Event::Trim { host, block });
             }
         }
@@ -287,10 +287,10 @@ impl Monitor {
         let members = world.storage_hosts().filter(|host| layout.holds(world.id(*host), partition));
         let members =
             members.map(|host| holdings::holder(world, layout, host, block, self.ledger.has_lost(host)));
-        self.site.tally("shares: checks of P3");
+        self.ctx.tally("shares: checks of P3");
         for violation in check::shares(block, &acknowledged, &members.collect::<anyhow::Result<Vec<_>>>()?) {
             self.state.lock().reported.insert(*block);
-            world.fault(format!("{violation} (epoch {}, {:?})", active.epoch, active.phase));
+            world.fail_run(format!("{violation} (epoch {}, {:?})", active.epoch, active.phase));
         }
         Ok(())
     }

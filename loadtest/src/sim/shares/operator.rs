@@ -245,7 +245,7 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
         let skipped = skip_dead(&daemon, active.current.version, may_skip).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
         if may_skip {
-            monitor.site.tally("shares: skips because of a failed write");
+            monitor.ctx.tally("shares: skips because of a failed write");
         }
     }
     Err(format!(

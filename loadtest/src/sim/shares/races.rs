@@ -109,7 +109,7 @@ pub(super) async fn crash_during_trims(monitor: &Monitor, crashes: u32, until: D
         tokio::time::sleep(millis(random, 0..8)).await;
         let duration = millis(random, 100..2_000);
         world.log.event(FAULT, format!("{} crashes during a trim, for {duration:?}", world.name(host)));
-        monitor.site.tally("shares: crashes during trims");
+        monitor.ctx.tally("shares: crashes during trims");
         world.crash(host, true, random.next_u64());
         tokio::time::sleep(duration).await;
         world.start(host);

@@ -89,7 +89,7 @@ impl World {
             _ => self.start_gateway(host, env),
         };
         if let Err(error) = started {
-            self.fault(format!("{} cannot start: {error:#}", self.name(host)));
+            self.fail_run(format!("{} cannot start: {error:#}", self.name(host)));
         }
     }
 
@@ -194,7 +194,7 @@ impl World {
             (state.storage[host].metadata.is_full(), state.hosts[host].starts)
         };
         if !full {
-            return self.fault(text);
+            return self.fail_run(text);
         }
         self.log.event(FAULT, text);
         let this = self.clone();

@@ -372,13 +372,13 @@ impl World {
     }
 
     /// Records a violation that concerns no single key.
-    pub(super) fn fault(&self, what: String) {
+    pub(super) fn fail_run(&self, what: String) {
         self.log.event(FAULT, &what);
         self.state.lock().faults.push(what);
     }
 
     /// The recorded violations.
-    pub(super) fn faults(&self) -> Vec<String> {
+    pub(super) fn violations(&self) -> Vec<String> {
         [self.state.lock().faults.clone(), self.time_bounds.violations(), self.lies.violations()].concat()
     }
 

@@ -87,7 +87,7 @@ impl World {
                     self.roster_disk(host).install(&saved);
                 }
             }
-            Err(error) => self.fault(format!("cannot create the initial roster: {error}")),
+            Err(error) => self.fail_run(format!("cannot create the initial roster: {error}")),
         }
     }
 
@@ -137,7 +137,7 @@ impl World {
             };
             if !is_persisted {
                 let (name, subject) = (self.name(host), self.name(subject));
-                self.fault(format!(
+                self.fail_run(format!(
                     "{name} acknowledged the {change} of {subject}, and has lost it in a restart"
                 ));
             }

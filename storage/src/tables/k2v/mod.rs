@@ -60,7 +60,11 @@ pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
 }
 
 /// Whether the index entry of `base` disagrees with a recount.
-pub(crate) fn is_misplaced(view: &dyn View, base: &[u8], counted: Counts) -> Result<bool, TablesError> {
+pub(crate) fn is_index_entry_wrong(
+    view: &dyn View,
+    base: &[u8],
+    counted: Counts,
+) -> Result<bool, TablesError> {
     let Some((partition_key, _)) = super::key::split(base) else { return Ok(false) };
     Ok(view.get(Space::K2v, &index_key(partition_key))?.is_some() != (counted.items > 0))
 }

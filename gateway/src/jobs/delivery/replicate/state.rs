@@ -2,7 +2,7 @@
 //! that could not be sent. Does no I/O.
 
 use super::position::Position;
-use crate::data::control::known::{Settings, read_record};
+use crate::data::control::cached_settings::{Settings, read_record};
 use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::number::{LIFECYCLE, LIFECYCLE_LEASE, REPLICATION, REPLICATION_STATE};
 use hayloft_proto::admin::ReplicationProgress;

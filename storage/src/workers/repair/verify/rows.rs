@@ -173,7 +173,7 @@ fn wrong_sums(view: &dyn View, partition: u16) -> Result<Vec<(&'static str, Stri
         if stored != recount {
             wrong.push(("wrong counter", format!("{stored:?}, recounted {recount:?}")));
         }
-        if k2v::is_misplaced(view, &base, counts)? {
+        if k2v::is_index_entry_wrong(view, &base, counts)? {
             wrong.push(("wrong index", format!("of K2V partition keys, at {}", hex::encode(&base))));
         }
     }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 /// A point in time, recorded on both clocks. It is meaningful only within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct DualInstant {
     monotonic: Duration,
     wall_ms: u64,
 }
 
-impl Moment {
+impl DualInstant {
     pub(crate) fn now(env: &Env) -> Self {
         Self { monotonic: env.now(), wall_ms: env.wall_millis() }
     }
@@ -25,7 +25,7 @@ impl Moment {
         env.now().saturating_sub(self.monotonic).max(wall)
     }
 
-    /// The earlier of two moments, taken separately for each clock.
+    /// The earlier of two instants, taken separately for each clock.
     pub(crate) fn min(self, other: Self) -> Self {
         Self { monotonic: self.monotonic.min(other.monotonic), wall_ms: self.wall_ms.min(other.wall_ms) }
     }

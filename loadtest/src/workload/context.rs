@@ -26,7 +26,7 @@ impl fmt::Debug for Failure {
 
 /// A workload's shared context: the S3 client, the history, counters and a stop signal. Cheap to clone.
 #[derive(Clone)]
-pub struct Site {
+pub struct WorkloadContext {
     pub env: Env,
     pub s3: S3,
     pub history: Arc<History>,
@@ -41,7 +41,7 @@ pub struct Site {
     pub(super) stop: Arc<AtomicBool>,
 }
 
-impl Site {
+impl WorkloadContext {
     /// Creates a context with an empty history.
     pub fn new(env: Env, s3: S3) -> Self {
         Self {
