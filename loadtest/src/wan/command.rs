@@ -7,7 +7,7 @@ use super::result::WanReport;
 use super::session::Session;
 use super::store::Store;
 use super::topology::Topology;
-use super::{accuracy, loads, netns, precedence, probe, proxy, script, transfers};
+use super::{accuracy, loads, netns, priority, probe, proxy, script, transfers};
 use crate::faults;
 use crate::load::{Kind, Subject, measure, measure_traffic};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -45,7 +45,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
         return proxy::chart(env, args, &topology).await;
     }
     if args.realtime {
-        precedence::prioritize_process()?;
+        priority::prioritize_process()?;
     }
     let emulator = Emulator::start(env, &topology, args.seed)?;
     if let Some(host) = &args.exec {
@@ -152,7 +152,7 @@ async fn execute(
         emulator.apply(&event.action);
         Ok(())
     });
-    // Biased, so that the command's exit takes precedence over a script error.
+    // Biased, so that the command's exit takes priority over a script error.
     let status = tokio::select! {
         biased;
         status = child.wait() => status?,

@@ -5,7 +5,7 @@
 
 use super::model::{Arrival, Counter, Network};
 use super::netns::Namespaces;
-use super::precedence;
+use super::priority;
 use super::script::Action;
 use super::topology::Topology;
 use super::wire::{MAX_PACKET, packet_info};
@@ -165,7 +165,7 @@ impl Drop for Emulator {
 /// Forwards packets until `stop` is set.
 fn forward_packets(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]) -> Result<()> {
     // Without real-time priority the emulator is only less accurate, which the reported lateness shows.
-    if let Err(error) = precedence::prioritize_thread() {
+    if let Err(error) = priority::prioritize_thread() {
         eprintln!("warning: the emulator runs without real-time priority: {error:#}");
     }
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));

@@ -16,7 +16,7 @@ mod netns;
 mod operator;
 mod page;
 mod pipe;
-mod precedence;
+mod priority;
 mod probe;
 mod proxy;
 mod result;

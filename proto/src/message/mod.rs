@@ -9,9 +9,9 @@ pub mod bridge;
 pub mod cas;
 pub mod feed;
 pub mod flow;
+mod forward_compat;
 pub mod k2v;
 pub mod membership;
-mod newer;
 pub mod operate;
 pub mod recovery;
 pub mod reseal;
@@ -103,7 +103,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 
 /// Decodes a reply. `what` names it in errors.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, MessageError> {
-    newer::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
+    forward_compat::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
 }
 
 /// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check, senders)`. A message with rows also names its

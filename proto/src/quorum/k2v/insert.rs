@@ -2,8 +2,8 @@
 //! row that holds only the change. Retries are idempotent.
 
 use super::K2v;
+use super::batch_write::{PlacedRow, write_batch};
 use super::dots;
-use super::spread::{PlacedRow, write_batch};
 use super::types::{Insert, K2vError};
 use crate::message::k2v::K2vRefusal;
 use crate::message::table::{RowBytes, WriteMode};

@@ -15,21 +15,21 @@
 //! An item that does not exist is `None` in `read`; one that is deleted is `Some`, with [`Item::is_tombstone`].
 //! `monotonic` is the bucket's `monotonic_reads`. Dropping a poll's future ends its watches.
 
+mod all_nodes;
+mod batch_write;
 mod dots;
-mod everywhere;
 mod insert;
 mod poll;
 mod range;
 mod read;
 mod session;
-mod spread;
 mod types;
 
 pub use crate::message::k2v::{K2vCounts, K2vRefusal};
+pub use batch_write::{PlacedRow, write_batch};
 pub use hayloft_common::k2v::Item;
 pub use poll::MAX_POLL_BYTES;
 pub use range::item_of;
-pub use spread::{PlacedRow, write_batch};
 pub use types::{
     IndexPage, IndexQuery, Insert, Items, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage, RangeQuery,
     insert_of,
@@ -105,12 +105,12 @@ impl K2v {
 
     /// A page of the bucket's partition keys with their counts, which may lag slightly.
     pub async fn index(&self, bucket: BucketId, query: &IndexQuery) -> Result<IndexPage, K2vError> {
-        everywhere::index(&self.cluster, bucket, query).await
+        all_nodes::index(&self.cluster, bucket, query).await
     }
 
     /// The totals of the bucket's items, which may lag slightly.
     pub async fn totals(&self, bucket: BucketId) -> Result<K2vCounts, K2vError> {
-        everywhere::totals(&self.cluster, bucket).await
+        all_nodes::totals(&self.cluster, bucket).await
     }
 }
 

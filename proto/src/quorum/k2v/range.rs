@@ -4,7 +4,7 @@
 //! excludes as a hash. If all hashes match, the merged row would be excluded too; otherwise the item is read by key. Filters therefore apply to
 //! merged items, and excluded rows cost little bandwidth.
 
-use super::everywhere::is_before;
+use super::all_nodes::is_before;
 use super::read::{Reader, decode, merge_rows};
 use super::row_hash;
 use super::types::{K2vError, MAX_PAGE_BYTES, RangePage, RangeQuery};

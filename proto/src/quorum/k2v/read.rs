@@ -1,7 +1,7 @@
 //! Reads items by key from a read quorum and merges them. If replicas differ, read repair runs in the background, or before the result is
 //! returned if reads are monotonic.
 
-use super::spread::{PlacedRow, write_batch};
+use super::batch_write::{PlacedRow, write_batch};
 use super::types::{K2vError, MAX_PAGE_BYTES};
 use crate::cluster::Cluster;
 use crate::message::Message;
