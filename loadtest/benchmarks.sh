@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract full_node page)
+sections=(home_links distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract full_node page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -61,6 +61,7 @@ python_section() {
 # The TCP settings that the manual recommends for distant sites, as options.
 mapfile -t tuned < <(sed -n 's/^\(net[^ ]*\) = /--sysctl=\1=/p' deploy/sysctl/60-hayloft.conf)
 
+home_links() { PATH=$peers:$PATH python_section home_links; }
 distance() { python_section distance "${tuned[@]}"; }
 thin_uplink() { python_section thin_uplink "${tuned[@]}"; }
 photos() { python_section photos; }
@@ -75,7 +76,7 @@ page() { python_section page; }
 compare_stores() {
     rm -f "$results/$1.json"
     hayloft-loadtest beside --unencrypted --peer garage="$peers/garage" --peer minio="$peers/minio" --peer seaweedfs="$peers/seaweedfs" \
-        --copies "$2" --seconds 1.3 --warm-up 0 --medium-count 4 --only put/,get/1KiB,64MiB --json "$results/$1.json"
+        --copies "$2" --seconds 1.3 --warm-up 0 --medium-count 4 --list-keys 2000 --only put/,get/1KiB,64MiB,list --json "$results/$1.json"
 }
 
 stores() { compare_stores stores 3; }

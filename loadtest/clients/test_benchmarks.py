@@ -1,13 +1,14 @@
-"""The generator of the benchmarks page, on made-up results, and the timing of the emulated hard disk."""
+"""The generator of the benchmarks page, on made-up results, the accounting of uploads, and the emulated hard disk."""
 
 import json
 import pathlib
 import re
 import shutil
+import sys
 from xml.etree import ElementTree
 
 import pytest
-from benchmarks import chart, hard_disk, page
+from benchmarks import chart, hard_disk, home_links, page
 from benchmarks.clusters import BenchmarkError, Json
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -19,9 +20,16 @@ def store(name: str, rates: list[int]) -> Json:
     cases = [
         {"name": case, "errors": 0, "ops_per_second": rate, "mb_per_second": rate / 10, "usage": usage}
         for rate in rates
-        for case in (page.SMALL_PUT, page.SMALL_GET, page.LARGE_PUT, page.LARGE_GET)
+        for case in (page.SMALL_PUT, page.SMALL_GET, page.LARGE_PUT, page.LARGE_GET, "list/2000")
     ]
     return {"name": name, "version": f"{name} v2.2.0", "promise": {"synced": "yes"}, "cases": cases}
+
+
+def uploads(name: str, client: str, shares: list[int]) -> list[Json]:
+    """Rounds of 10 MiB at 10 Mbit/s with these percentages of the uplink. Zero stands for a quick failure."""
+    sent = [11 << 20, 5 << 20, 6 << 20] if name == "hayloft" else [21 << 20, 0, 0]
+    case = {"store": name, "client": client, "uplink_mbit": 10, "sent_bytes": sent}
+    return [case | {"seconds": 838.8608 / share if share else 1, "error": None if share else "timeout"} for share in shares]
 
 
 @pytest.fixture
@@ -38,6 +46,19 @@ def results(tmp_path: pathlib.Path) -> pathlib.Path:
     stores = {"stores": [store("hayloft", [9000, 1000, 2000]), store("garage", [500, 500, 500])]}
     latencies = {f"{state}_{figure}_ms": [40, 50, 90] for state in ("idle", "busy") for figure in ("median", "max")}
     files: dict[str, Json] = {
+        "home_links": {
+            "mib": 10,
+            "uploads": [
+                *uploads("hayloft", "boto3", [90, 20, 85]),
+                *uploads("garage", "boto3", [0, 45, 0]),
+                *uploads("hayloft", "restic", [0, 90, 70]),
+                *uploads("garage", "restic", [44, 45, 46]),
+            ],
+        },
+        "full_node": {
+            "blocks": 400_000,
+            "steps": {"scrub": {"cpu_seconds": 1200, "traffic_mb": 0.5, "peak_mib": 111, "metadata_mib": 96}},
+        },
         "stores": stores,
         "one_node": stores,
         "tls": {"stores": [store("hayloft-tls", [100])]},
@@ -73,6 +94,9 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         "| The same, as a share of the link | 80 % | 40 to 100 |",
         "| Three copies, relative to one node | 1.50 times | 1.00 to 2.00 |",
         "| 16 uploads of 1 GiB | 200 MiB |",
+        "| List 2,000 keys, 1 client | 4,000,000 keys/s (0.38 ms) | 1,000,000 keys/s (0.38 ms) |",
+        "| Step, with 400,000 blocks per node |",
+        "| Scrub one node | 1,200.0 s | 0.5 MB | 111 MiB | 96 MiB |",
     ]:
         assert row in text
     assert handwritten(text) == handwritten((ROOT / page.PAGE).read_text())
@@ -81,6 +105,47 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
     assert readme.startswith(before) and readme.endswith(rest[rest.index("\n", rest.index("| Three data centres")) :])
     page.update(results, root)
     assert ((root / page.PAGE).read_text(), (root / "README.md").read_text()) == (text, readme)
+
+
+def test_home_links_come_first_and_show_both_stores_failures(root: pathlib.Path, results: pathlib.Path) -> None:
+    page.update(results, root)
+    first_section = (root / page.PAGE).read_text().split("\n## ")[1]
+    assert "| boto3, 10 Mbit/s | 85 % | 2 of 3 failed | 1.10 (2.20) | 2.10 (2.10) |" in first_section
+    assert "| restic, 10 Mbit/s | 70 %, 1 of 3 failed | 45 % |" in first_section
+    assert ">2 of 3 failed<" in ((root / page.PAGE).parent / "charts/home_links.svg").read_text()
+    first_row = (root / "README.md").read_text().partition("| Case | Result |\n")[2].splitlines()[1]
+    assert first_row.endswith("70 to 85 %, restic failed 1 of 3 (Garage: 45 %, boto3 failed 2 of 3) |")
+
+
+def test_a_late_copy_is_awaited_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    size = 1 << 20
+    before, one_copy, two_copies, resent = (
+        home_links.Traffic([(second + third) * size, 0, 0], [0, second * size, third * size])
+        for second, third in [(5, 5), (6, 5), (6, 6), (6, 7)]
+    )
+    samples = iter([one_copy, one_copy, two_copies, resent, resent])
+    assert home_links.drain(before, size, lambda: next(samples)) == [3 * size, 0, 0]
+    with pytest.raises(BenchmarkError, match="not complete"):
+        home_links.drain(before, size, lambda: one_copy)
+
+
+def test_a_clients_failure_is_a_result() -> None:
+    assert home_links.client_error(["true"]) is None
+    assert home_links.client_error(["false"]) == "exit status 1"
+    assert home_links.client_error([sys.executable, "-c", "raise OSError('SlowDown')"]) == "OSError: SlowDown"
+    assert home_links.client_error(["sleep", "600"], timeout=0.01) == "not finished after 0.01 s"
+
+
+def test_home_links_names_missing_programs(monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(BenchmarkError, match="needs garage, restic, rclone"):
+        home_links.check_requirements()
+
+
+def test_an_unknown_step_of_a_full_node_is_not_dropped() -> None:
+    with pytest.raises(BenchmarkError, match="no row for the step new"):
+        page.full_node(lambda _: {"blocks": 1, "steps": {"new": {}}})
 
 
 def test_charts_are_linked_and_drawn_to_scale(root: pathlib.Path, results: pathlib.Path) -> None:

@@ -10,10 +10,11 @@ import tempfile
 from . import page
 from .clusters import BenchmarkError
 from .full_node import full_node
+from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-MEASUREMENTS = {each.__name__: each for each in (distance, thin_uplink, photos, memory, tls, extract, full_node)}
+MEASUREMENTS = {each.__name__: each for each in (home_links, distance, thin_uplink, photos, memory, tls, extract, full_node)}
 
 
 def main() -> None:
@@ -34,7 +35,10 @@ def main() -> None:
         plan = Plan(pathlib.Path(work), arguments.smoke, [f"--sysctl={setting}" for setting in arguments.sysctl])
         result = MEASUREMENTS[arguments.command](plan)
     file.write_text(json.dumps({**result, "smoke": plan.smoke, "sysctl": arguments.sysctl}, indent=1))
-    print(page.comparison(result, "").text if "stores" in result else json.dumps(result))
+    if arguments.command == "home_links":
+        print(page.home_links(lambda _: result).text)
+    else:
+        print(page.comparison(result, "").text if "stores" in result else json.dumps(result))
 
 
 if __name__ == "__main__":

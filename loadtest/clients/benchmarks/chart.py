@@ -30,6 +30,8 @@ class Bar:
     label: str
     value: float
     is_hayloft: bool = True
+    # Shown instead of the value.
+    note: str = ""
 
 
 @dataclass(frozen=True)
@@ -68,7 +70,7 @@ def draw(panel: Panel) -> list[str]:
         colour = "own" if bar.is_hayloft else "other"
         parts.append(f'<text class="label" x="{LABEL_WIDTH - 6}" y="{y + 12}">{escape(bar.label)}</text>')
         parts.append(f'<rect class="{colour}" x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15"/>')
-        parts.append(f'<text x="{LABEL_WIDTH + width + 5:.0f}" y="{y + 12}">{number(bar.value)}</text>')
+        parts.append(f'<text x="{LABEL_WIDTH + width + 5:.0f}" y="{y + 12}">{escape(bar.note) or number(bar.value)}</text>')
     return parts
 
 

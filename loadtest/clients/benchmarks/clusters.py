@@ -1,10 +1,11 @@
-"""Starts clusters and runs clients against them. `hayloft` and `hayloft-loadtest` are taken from PATH."""
+"""Starts clusters and runs clients against them. All programs are taken from PATH."""
 
 import contextlib
 import json
 import os
 import pathlib
 import secrets
+import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -111,16 +112,24 @@ def local(directory: pathlib.Path, *options: Word) -> Iterator[Local]:
 
 
 @contextlib.contextmanager
-def distant(work: pathlib.Path, *wan_options: Word) -> Iterator[Endpoint]:
-    """An idle cluster on an emulated network, with an endpoint at the topology's first host."""
+def distant(work: pathlib.Path, *wan_options: Word, store: str = "hayloft") -> Iterator[Endpoint]:
+    """An idle cluster of `hayloft` or `garage` on an emulated network, with an endpoint at the topology's first host."""
     log, directory = work / "wan.log", work / "wan"
     # `wan` keeps its cluster only while a workload runs. This one reads a single object every 100 seconds.
     idle = words("--workload", "website", "--objects", 1, "--rate", 0.01, "--warm-up", 0, "--seconds", 3600)
     command = ["hayloft-loadtest", "wan", "--dir", str(directory), *idle]
-    with running(log, lambda: "hayloft: load for" in log.read_text(), *command, *wan_options):
-        endpoint = Endpoint("http://10.213.0.1:3900", "loadtest", f"HK{secrets.token_hex(12)}", secrets.token_hex(32))
-        token = directory / "hayloft" / "admin_token"
-        admin = words("hayloft", "--admin-url", "http://10.213.0.1:3903", "--admin-token-file", token)
-        run(*admin, "key", "import", endpoint.access_key, endpoint.secret_key, "--name", "benchmark")
+    if store == "garage":
+        command += ["--without-hayloft", "--peer", f"garage={shutil.which('garage')}"]
+    with running(log, lambda: f"{store}: load for" in log.read_text(), *command, *wan_options):
+        key, secret = secrets.token_hex(12), secrets.token_hex(32)
+        if store == "garage":
+            endpoint = Endpoint("http://10.213.0.1:4900", "loadtest", f"GK{key}", secret, "garage")
+            admin = words("garage", "-c", min(directory.glob("garage/*/garage.toml")))
+            run(*admin, "key", "import", "--yes", "-n", "benchmark", endpoint.access_key, secret)
+        else:
+            endpoint = Endpoint("http://10.213.0.1:3900", "loadtest", f"HK{key}", secret)
+            token = directory / "hayloft" / "admin_token"
+            admin = words("hayloft", "--admin-url", "http://10.213.0.1:3903", "--admin-token-file", token)
+            run(*admin, "key", "import", endpoint.access_key, secret, "--name", "benchmark")
         run(*admin, "bucket", "allow", endpoint.bucket, "--read", "--write", "--key", endpoint.access_key)
         yield endpoint

@@ -31,6 +31,20 @@ OTHER_STORES = {"garage", "minio", "seaweedfs"}
 SYNCED = {"yes": "Everything", "content": "Content only", "no": "Nothing"}
 OPERATIONS = {"put": "PUT", "upload": "PUT", "get": "GET", "download": "GET"}
 SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET = "put/1KiB/c64", "get/1KiB/c64", "upload/64MiB/c4", "download/64MiB/c4"
+FULL_NODE_STEPS = {
+    "store": "Store the blocks",
+    "settle": "Repair the tables, and wait for all copies",
+    "verify": "[`verify`](../../storage/docs/verify.md)",
+    "scrub": "Scrub one node",
+    "recovery_point": "Take a recovery point",
+    "start": "Start one node after a clean stop",
+    "crash_start": "Start one node after a crash",
+    "crash_scan": "Its background scan after the crash",
+    "catch_up": "Start one node, and fetch the 1 % that it missed",
+    "rotation": "Rotate the keys",
+    "delete_half": "Delete half",
+    "layout_change": "Replace a node, after that deletion",
+}
 
 Read = Callable[[str], Json]
 
@@ -49,10 +63,16 @@ def table(rows: list[list[str]]) -> str:
 
 def title(case: str) -> str:
     """`put/1KiB/c64` as `PUT 1 KiB, 64 clients`."""
+    if is_listing(case):
+        return f"List {int(case.removeprefix('list/')):,} keys, 1 client"
     parts = re.fullmatch(r"(put|get|upload|download)/(\d+)(\w+)/c(\d+)(/again)?", case)
     if not parts:
         raise BenchmarkError(f"the page has no row for the case {case}: add it to benchmarks/page.py")
     return f"{OPERATIONS[parts[1]]} {parts[2]} {parts[3]}, {parts[4]} clients" + (", repeated" if parts[5] else "")
+
+
+def is_listing(case: str) -> bool:
+    return case.startswith("list/")
 
 
 def is_stream(case: str) -> bool:
@@ -74,7 +94,11 @@ def rate(store: Json, case: str) -> float:
 
 def cell(store: Json, case: str) -> str:
     cpu_ms = median(each["usage"]["daemons"]["cpu_us_per_op"] for each in rounds(store, case)) / 1000
-    text = f"{number(rate(store, case))}{' MB/s' if is_stream(case) else '/s'} ({number(cpu_ms)} ms)"
+    if is_listing(case):
+        figure = f"{number(rate(store, case) * int(case.removeprefix('list/')))} keys/s"
+    else:
+        figure = f"{number(rate(store, case))}{' MB/s' if is_stream(case) else '/s'}"
+    text = f"{figure} ({number(cpu_ms)} ms)"
     failed = sum(each["errors"] for each in rounds(store, case))
     return f"{text}, {failed} failed" if failed else text
 
@@ -108,6 +132,61 @@ def spread(values: list[float], unit: str) -> list[str]:
     """The cells for the median and the range of the rounds."""
     extremes = f"{number(min(values))} to {number(max(values))}" if len(values) > 1 else "One run"
     return [f"{number(median(values))} {unit}", extremes]
+
+
+@dataclass(frozen=True)
+class Uploads:
+    """The rounds of one client, uplink and store in `home_links`."""
+
+    mib: int
+    rounds: list[Json]
+
+    @property
+    def share(self) -> float:
+        """The median percentage of the uplink that carried payload. A failed round counts as zero."""
+        mbit = (self.mib << 20) * 8 / 1e6
+        shares = (0 if each["error"] else mbit / each["seconds"] / each["uplink_mbit"] for each in self.rounds)
+        return 100 * float(median(shares))
+
+    @property
+    def failures(self) -> int:
+        return sum(bool(each["error"]) for each in self.rounds)
+
+    def share_cell(self) -> str:
+        failed = f"{self.failures} of {len(self.rounds)} failed"
+        if not self.share:
+            return failed
+        return f"{self.share:.0f} %" + (f", {failed}" if self.failures else "")
+
+    def sent_cell(self) -> str:
+        sent = [each["sent_bytes"] for each in self.rounds]
+        first, total = median(homes[0] for homes in sent), median(sum(homes) for homes in sent)
+        return f"{first / (self.mib << 20):.2f} ({total / (self.mib << 20):.2f})"
+
+
+def uploads_by_uplink(result: Json) -> dict[int, dict[str, dict[str, Uploads]]]:
+    """Grouped by uplink, then client, then store."""
+    uplinks: dict[int, dict[str, dict[str, Uploads]]] = {}
+    for each in result["uploads"]:
+        stores = uplinks.setdefault(each["uplink_mbit"], {}).setdefault(each["client"], {})
+        stores.setdefault(each["store"], Uploads(result["mib"], [])).rounds.append(each)
+    return uplinks
+
+
+def home_links(read: Read) -> Block:
+    rows = [["Client and uplink", "Share of the uplink: Hayloft", "Garage", "Bytes sent per byte: Hayloft", "Garage"]]
+    panels = []
+    for mbit, clients in uploads_by_uplink(read("home_links")).items():
+        bars = []
+        for client, stores in clients.items():
+            pair = stores["hayloft"], stores["garage"]
+            rows.append([f"{client}, {mbit} Mbit/s", *map(Uploads.share_cell, pair), *map(Uploads.sent_cell, pair)])
+            bars += [
+                Bar(f"{client} to {STORES[name]}", each.share, name == "hayloft", "" if each.share else each.share_cell())
+                for name, each in stores.items()
+            ]
+        panels.append(Panel(f"Uplinks of {mbit} Mbit/s", "% of the uplink", bars))
+    return Block(table(rows), "Upload rate on home links; longer bars are better", tuple(panels))
 
 
 def distance(read: Read) -> Block:
@@ -159,7 +238,20 @@ def memory(read: Read) -> Block:
     return Block(table([["Concurrent transfers", "The gateway's peak memory"], *rows]))
 
 
+def full_node(read: Read) -> Block:
+    result = read("full_node")
+    heads = ["CPU of all nodes", "RPC traffic", "Peak memory of a node since its start", "Metadata of a node"]
+    rows = [[f"Step, with {result['blocks']:,} blocks per node", *heads]]
+    for name, step in result["steps"].items():
+        if name not in FULL_NODE_STEPS:
+            raise BenchmarkError(f"the page has no row for the step {name}: add it to benchmarks/page.py")
+        sizes = (f"{step[figure]:,} MiB" for figure in ("peak_mib", "metadata_mib"))
+        rows.append([FULL_NODE_STEPS[name], f"{step['cpu_seconds']:,.1f} s", f"{step['traffic_mb']:,.1f} MB", *sizes])
+    return Block(table(rows))
+
+
 BLOCKS: dict[str, Callable[[Read], Block]] = {
+    "home_links": home_links,
     "stores": lambda read: comparison(read("stores"), "Throughput with three copies"),
     "one_node": lambda read: comparison(read("one_node"), "Throughput of one node"),
     "tls": lambda read: comparison(read("tls"), "Throughput with and without encryption and TLS"),
@@ -167,22 +259,38 @@ BLOCKS: dict[str, Callable[[Read], Block]] = {
     "thin_uplink": thin_uplink,
     "photos": photos,
     "memory": memory,
+    "full_node": full_node,
 }
 
 
+def share_range(clients: dict[str, dict[str, Uploads]], store: str) -> str:
+    """A store's shares of the uplink over all clients, and the clients that failed."""
+    uploads = {client: stores[store] for client, stores in clients.items()}
+    shares = sorted({round(each.share) for each in uploads.values() if each.share})
+    parts = [f"{shares[0]} to {shares[-1]} %"] if len(shares) > 1 else [f"{share} %" for share in shares]
+    parts += [f"{client} failed {each.failures} of {len(each.rounds)}" for client, each in uploads.items() if each.failures]
+    return ", ".join(parts)
+
+
 def headline(read: Read) -> str:
-    """The README's section "Performance", down to the third row of its table."""
+    """The README's section "Performance", down to the row for three data centres."""
     hayloft = next(store for store in read("stores")["stores"] if store["name"] == "hayloft")
     small_put, small_get, large_put, large_get = (
         number(rate(hayloft, case)) for case in (SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET)
     )
     round_trips, seconds = (median(read("distance")[name]) for name in ("small_put_round_trips", "put_seconds"))
+    homes = "\n".join(
+        f"| Uploads by {', '.join(clients)}; three homes with {mbit} Mbit/s uplinks (emulated) "
+        f"| Share of the uplink: {share_range(clients, 'hayloft')} (Garage: {share_range(clients, 'garage')}) |"
+        for mbit, clients in uploads_by_uplink(read("home_links")).items()
+    )
     return f"""\
-Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced copies. The first three rows are with encryption. The
+Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced copies. All but the last two rows are with encryption. The
 [benchmarks]({PAGE}) have the method, the [cost of encryption]({PAGE}#encryption), and the same cases for Garage, MinIO and SeaweedFS.
 
 | Case | Result |
 | --- | --- |
+{homes}
 | 1 KiB objects, 64 clients | {small_put} PUT/s, {small_get} GET/s |
 | 64 MiB objects, 4 clients | {large_put} MB/s up, {large_get} MB/s down |
 | Three data centres 100 ms apart (emulated) | A PUT takes {round_trips:.1f} round trips for 64 KiB, and {seconds:.1f} s for 64 MiB |
