@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(home_links distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract full_node page)
+sections=(home_links distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract full_node large_node page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -69,6 +69,7 @@ memory() { python_section memory; }
 tls() { python_section tls; }
 extract() { python_section extract; }
 full_node() { python_section full_node; }
+large_node() { python_section large_node; }
 page() { python_section page; }
 
 # Compares all stores with $2 copies, and saves the result as $1.json.

@@ -59,6 +59,7 @@ def results(tmp_path: pathlib.Path) -> pathlib.Path:
             "blocks": 400_000,
             "steps": {"scrub": {"cpu_seconds": 1200, "traffic_mb": 0.5, "peak_mib": 111, "metadata_mib": 96}},
         },
+        "large_node": {"blocks": 4_000_000, "steps": {}},
         "stores": stores,
         "one_node": stores,
         "tls": {"stores": [store("hayloft-tls", [100])]},
@@ -96,6 +97,7 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         "| 16 uploads of 1 GiB | 200 MiB |",
         "| List 2,000 keys, 1 client | 4,000,000 keys/s (0.38 ms) | 1,000,000 keys/s (0.38 ms) |",
         "| Step, with 400,000 blocks per node |",
+        "| Step, with 4,000,000 blocks per node |",
         "| Scrub one node | 1,200.0 s | 0.5 MB | 111 MiB | 96 MiB |",
     ]:
         assert row in text

@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import http.client
+import json
 import os
 import pathlib
 import socket
@@ -111,3 +112,18 @@ def test_dev_keeps_its_storage_nodes_until_uploads_have_ended(home: Cluster) -> 
         assert put.getresponse().status == 200
     assert home.stop() == 0
     assert home.start().client().get_object(Bucket=home.s3["bucket"], Key="late")["Body"].read() == BODY
+
+
+@pytest.mark.parametrize(("log_format", "level"), [("text", "info"), ("json", "info"), ("text", "info,hayloft_gateway=debug")])
+def test_a_log_line_names_its_request(home: Cluster, capfd: pytest.CaptureFixture[str], log_format: str, level: str) -> None:
+    s3, bucket = home.client(retries={"max_attempts": 10}), home.s3["bucket"]
+    with managed(home, "gateway", {"HAYLOFT_LOG_FORMAT": log_format, "RUST_LOG": level}):
+        s3.put_object(Bucket=bucket, Key="logged", Body=b"hay")
+        s3.meta.events.register("before-sign.s3", lambda request, **_: request.headers.add_header("x-amz-novel", "1"))
+        request_id = s3.head_object(Bucket=bucket, Key="logged")["ResponseMetadata"]["RequestId"]
+    (line,) = (line for line in capfd.readouterr().err.splitlines() if "ignoring an unknown request header" in line)
+    if log_format == "json":
+        span = {"name": "request", "id": request_id, "http.request.method": "HEAD", "url.path": f"/{bucket}/logged"}
+        assert (json.loads(line)["span"], json.loads(line)["spans"]) == (span, [span])
+    else:
+        assert line.count(f'request{{id={request_id} http.request.method="HEAD" url.path="/{bucket}/logged"}}') == 1

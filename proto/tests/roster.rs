@@ -165,7 +165,7 @@ async fn the_role_comes_from_the_roster_and_a_non_member_is_refused() {
     within(1, "a credential is enough", || lyon.reaches(&paris)).await;
     let answer = lyon.pool.call(paris.id, options(Class::Small), ROLE, Bytes::new(), Body::empty()).await;
     assert_eq!(answer.unwrap().0, "Storage");
-    let non_member = Machine::new("stranger", None);
+    let non_member = Machine::new("non-member", None);
     *non_member.disk.saved.lock() = Some(SavedRoster {
         roster: (*paris.pool.trust().roster().unwrap()).clone(),
         addresses: [].into(),

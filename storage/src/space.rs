@@ -111,10 +111,13 @@ pub fn disk_size(disk: &DiskStats) -> u64 {
 
 /// Divides a file system's space evenly among the data directories on it, so that sums count it once.
 pub fn divide_shared_space(mut disks: Vec<DiskStats>) -> Vec<DiskStats> {
-    let in_use: Vec<u64> =
-        disks.iter().filter(|disk| disk.health.accepts_writes()).filter_map(|disk| disk.shares).collect();
+    let in_use: Vec<u64> = disks
+        .iter()
+        .filter(|disk| disk.health.accepts_writes())
+        .filter_map(|disk| disk.file_system)
+        .collect();
     for disk in &mut disks {
-        let directories = in_use.iter().filter(|id| Some(**id) == disk.shares).count().max(1) as u64;
+        let directories = in_use.iter().filter(|id| Some(**id) == disk.file_system).count().max(1) as u64;
         disk.available /= directories;
         disk.total /= directories;
     }

@@ -88,11 +88,13 @@ impl EncryptedBlock {
         let mut envelope = Vec::with_capacity(block::OVERHEAD + key.stored_len());
         envelope.push(block::RAW);
         for number in 0..key.segments() {
+            let segment = &payload[number * SEGMENT..payload.len().min((number + 1) * SEGMENT)];
             let start = envelope.len();
-            envelope.extend_from_slice(&payload[number * SEGMENT..payload.len().min((number + 1) * SEGMENT)]);
-            let mac =
-                aead.seal_in_place_separate_tag(key.nonce(number), Aad::empty(), &mut envelope[start..]);
-            envelope.extend_from_slice(mac.expect("a segment of bounded size").as_ref());
+            // Growing by one segment keeps the zeroed bytes in the processor's cache until they are overwritten.
+            envelope.resize(start + segment.len() + MAC_LEN, 0);
+            let (ciphertext, mac) = envelope[start..].split_at_mut(segment.len());
+            aead.seal_out_of_place_scatter(key.nonce(number), Aad::empty(), segment, ciphertext, &[], mac)
+                .expect("a segment of bounded size");
         }
         Self { hash: Hash::of(&envelope[block::OVERHEAD..]), key, envelope: envelope.into() }
     }

@@ -7,6 +7,7 @@
 pub mod bandwidth;
 pub mod catalog;
 pub mod feed;
+pub mod lazy_span;
 pub mod libraries;
 pub mod metric;
 mod process;
@@ -18,6 +19,7 @@ pub mod worker;
 
 use crate::config::{LogConfig, LogFormat, TraceConfig};
 use crate::env::Env;
+use lazy_span::InLazySpan;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
@@ -107,8 +109,10 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
     let (filter, handle) = reload::Layer::new(log_filter(log, std::env::var("RUST_LOG").ok())?);
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let lines = match log.format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        LogFormat::Text => {
+            lines.with_ansi(std::io::stderr().is_terminal()).map_event_format(InLazySpan).boxed()
+        }
+        LogFormat::Json => lines.json().flatten_event(true).map_event_format(InLazySpan).boxed(),
     };
     let provider = match &trace.otlp_endpoint {
         Some(endpoint) => Some(exporter(endpoint, trace.sample_ratio, service)?),

@@ -209,9 +209,9 @@ fn show(history: &ClusterLayoutHistory) -> String {
 fn version_row(version: &LayoutVersion, phase: LayoutPhase) -> [String; 5] {
     let state = match (version.status, phase) {
         (LayoutVersionStatus::Current, LayoutPhase::Stable) => "in force",
-        (LayoutVersionStatus::Current, _) => "being moved to",
-        (LayoutVersionStatus::Draining, _) => "being left",
-        (LayoutVersionStatus::Historical, _) => "over",
+        (LayoutVersionStatus::Current, _) => "receiving data",
+        (LayoutVersionStatus::Draining, _) => "draining",
+        (LayoutVersionStatus::Historical, _) => "historical",
         (LayoutVersionStatus::Queued, _) => "queued",
     };
     let ids: Vec<String> = version.nodes.iter().map(|id| id.to_string()[..8].to_owned()).collect();
@@ -318,8 +318,8 @@ mod tests {
     fn a_change_is_shown_with_versions_and_what_each_node_has_left() {
         let text = show(&history());
         for part in [
-            "      4  being moved to       2      2  aaaaaaaa bbbbbbbb\n",
-            "      3  being left           2      2  aaaaaaaa cccccccc\n",
+            "      4  receiving data       2      2  aaaaaaaa bbbbbbbb\n",
+            "      3  draining             2      2  aaaaaaaa cccccccc\n",
             "      5  queued",
             "State: moving from version 3 to 4: new copies are being made\n",
             "aaaaaaaaaaaaaaaa  home1                 ready\n",

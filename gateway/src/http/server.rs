@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, Socket};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
+use hayloft_common::telemetry::lazy_span::LazySpan;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
@@ -35,7 +36,6 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::Instrument as _;
 use tracing::field::Empty;
 
 /// The header that identifies a request in responses and logs.
@@ -395,19 +395,8 @@ async fn serve_request(
         _slot: info.slot.clone(),
         _active: active,
     };
-    // The fields set here prefix log lines. The rest are only for traces.
-    let span = tracing::info_span!(
-        "request",
-        id = %info.id,
-        http.request.method = parts.method.as_str(),
-        url.path = parts.uri.path(),
-        api = Empty,
-        otel.kind = Empty,
-        otel.name = Empty,
-        otel.status_code = Empty,
-        client.address = Empty,
-        http.response.status_code = Empty,
-    );
+    let lazy_span = request_span(&parts, &info);
+    let span = lazy_span.span.clone();
     if telemetry::traces_enabled() {
         span.record("api", config.api).record("otel.kind", "server").record("client.address", &*info.peer);
     }
@@ -423,7 +412,7 @@ async fn serve_request(
         let has_body = is_http_1 && !progress.has_ended();
         tokio::select! {
             biased; // The handler has priority; `Backpressure::watch` only runs timers.
-            response = access_log::with_record(report.record.clone(), shared.handler.handle(request, info)).instrument(span.clone()) => response,
+            response = lazy_span.scope(access_log::with_record(report.record.clone(), shared.handler.handle(request, info))) => response,
             never = Backpressure::new(&connection, accepts_interim).watch(&progress, &socket), if has_body => match never {},
         }
     } else {
@@ -451,6 +440,25 @@ async fn serve_request(
         }
     }
     response.map(|inner| TrackedBody { inner, report })
+}
+
+/// The fields that are set here prefix log lines. The empty ones are recorded only for traces.
+fn request_span(parts: &Parts, info: &RequestInfo) -> LazySpan {
+    let (id, method, uri) = (info.id.clone(), parts.method.clone(), parts.uri.clone());
+    LazySpan::new(move || {
+        tracing::info_span!(
+            "request",
+            %id,
+            http.request.method = method.as_str(),
+            url.path = uri.path(),
+            api = Empty,
+            otel.kind = Empty,
+            otel.name = Empty,
+            otel.status_code = Empty,
+            client.address = Empty,
+            http.response.status_code = Empty,
+        )
+    })
 }
 
 fn access_record(parts: &Parts, info: &RequestInfo) -> Record {

@@ -9,12 +9,14 @@ import tempfile
 
 from . import page
 from .clusters import BenchmarkError
-from .full_node import full_node
+from .full_node import full_node, large_node
 from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-MEASUREMENTS = {each.__name__: each for each in (home_links, distance, thin_uplink, photos, memory, tls, extract, full_node)}
+MEASUREMENTS = {
+    each.__name__: each for each in (home_links, distance, thin_uplink, photos, memory, tls, extract, full_node, large_node)
+}
 
 
 def main() -> None:

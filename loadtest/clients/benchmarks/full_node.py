@@ -98,7 +98,7 @@ class Node:
 
 
 class Run:
-    """A cluster of three nodes and a spare, and the measurements so far."""
+    """A single node, or three nodes and a spare, and the measurements so far."""
 
     def __init__(self, work: pathlib.Path, cluster: Local, stack: contextlib.ExitStack) -> None:
         self.cluster, self.zeros = cluster, work / "zeros"
@@ -159,8 +159,7 @@ class Run:
         return size >> 20
 
     def measure(self, objects: int, recovery_key: pathlib.Path) -> None:
-        first, _, third, spare = self.nodes
-        blocks, missed = objects * BLOCKS_PER_OBJECT, range(objects, objects + max(objects // 100, 2))
+        first, blocks, is_replicated = self.nodes[0], objects * BLOCKS_PER_OBJECT, len(self.nodes) > 1
         with self.step("store"):
             self.request_each(range(objects), "--upload-file", self.zeros)
         with self.step("settle"):
@@ -177,18 +176,14 @@ class Run:
         with self.step("start"):
             first.start()
         self.wait_until_connected()
-        third.stop(signal.SIGKILL)
+        first.stop(signal.SIGKILL)
         with self.step("crash_start"):
-            third.start()
+            first.start()
         with self.step("crash_scan"):
             self.wait_until_connected()
-            self.wait_for_worker("block scan", third, blocks)
-        third.stop()
-        self.request_each(missed, "--upload-file", self.zeros)
-        with self.step("catch_up"):
-            third.start()
-            wait_until("the catch-up", lambda: third.blocks() >= missed.stop * BLOCKS_PER_OBJECT)
-        self.wait_until_connected()
+            self.wait_for_worker("block scan", first, blocks)
+        if is_replicated:
+            self.catch_up(first, range(objects, objects + max(objects // 100, 2)))
         with self.step("rotation"):
             self.ctl("rotate", "--yes", "--recovery-key-file", recovery_key)
             self.ctl("encryption", "--wait")
@@ -196,23 +191,44 @@ class Run:
             left = max(node.blocks() for node in self.nodes) - objects // 2 * BLOCKS_PER_OBJECT
             self.request_each(range(1, objects, 2), "--request", "DELETE")
             wait_until("the blocks' release", lambda: all(node.blocks() <= left for node in self.nodes))
+        if is_replicated:
+            self.replace(first, self.nodes[-1])
+
+    def catch_up(self, node: Node, missed: range) -> None:
+        node.stop()
+        self.request_each(missed, "--upload-file", self.zeros)
+        with self.step("catch_up"):
+            node.start()
+            wait_until("the catch-up", lambda: node.blocks() >= missed.stop * BLOCKS_PER_OBJECT)
+        self.wait_until_connected()
+
+    def replace(self, node: Node, spare: Node) -> None:
         with self.step("layout_change"):
-            self.ctl("layout", "assign", spare.info["node_id"], "--zone", third.info["zone"], "--capacity", "10GiB")
-            self.ctl("layout", "remove", third.info["node_id"])
+            self.ctl("layout", "assign", spare.info["node_id"], "--zone", node.info["zone"], "--capacity", "10GiB")
+            self.ctl("layout", "remove", node.info["node_id"])
             self.ctl("layout", "apply", "--version", 2)
             self.ctl("layout", "wait")
 
 
 def full_node(plan: Plan) -> Json:
-    """Each node holds HAYLOFT_BLOCKS blocks, by default 400,000."""
-    objects = plan.size(int(os.environ.get("HAYLOFT_BLOCKS", "400000")), 2000) // BLOCKS_PER_OBJECT
+    """Three nodes hold HAYLOFT_BLOCKS blocks each, by default 400,000."""
+    return fill_and_measure(plan, int(os.environ.get("HAYLOFT_BLOCKS", "400000")), "--spares", 1)
+
+
+def large_node(plan: Plan) -> Json:
+    """A single node holds as many blocks as a disk of 4 TB."""
+    return fill_and_measure(plan, 4_000_000, "--storage", 1)
+
+
+def fill_and_measure(plan: Plan, blocks: int, *topology: Word) -> Json:
+    objects = plan.size(blocks, 2000) // BLOCKS_PER_OBJECT
     directory = plan.work / "cluster"
-    with local(directory, "--spares", 1) as cluster:
+    with local(directory, *topology) as cluster:
         for name, path in cluster.info["config"].items():
             before, after = (f"block_size = {BLOCK_BYTES}\n", "") if "gateway" in name else (NODE_SETTINGS, WORKER_SETTINGS)
             pathlib.Path(path).write_text(before + pathlib.Path(path).read_text() + after)
     cluster.file.unlink(missing_ok=True)
-    with local(directory, "--spares", 1) as cluster, contextlib.ExitStack() as stack:
+    with local(directory, *topology) as cluster, contextlib.ExitStack() as stack:
         measured = Run(plan.work, cluster, stack)
         measured.measure(objects, directory / "recovery_key")
     return {"blocks": objects * BLOCKS_PER_OBJECT, "steps": measured.steps}

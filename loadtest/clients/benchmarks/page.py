@@ -238,8 +238,8 @@ def memory(read: Read) -> Block:
     return Block(table([["Concurrent transfers", "The gateway's peak memory"], *rows]))
 
 
-def full_node(read: Read) -> Block:
-    result = read("full_node")
+def full_node(read: Read, section: str = "full_node") -> Block:
+    result = read(section)
     heads = ["CPU of all nodes", "RPC traffic", "Peak memory of a node since its start", "Metadata of a node"]
     rows = [[f"Step, with {result['blocks']:,} blocks per node", *heads]]
     for name, step in result["steps"].items():
@@ -260,6 +260,7 @@ BLOCKS: dict[str, Callable[[Read], Block]] = {
     "photos": photos,
     "memory": memory,
     "full_node": full_node,
+    "large_node": lambda read: full_node(read, "large_node"),
 }
 
 

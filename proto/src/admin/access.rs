@@ -23,9 +23,9 @@ pub struct BucketProperties {
     pub public_object_acls: bool,
     /// These properties as one-word labels, for lists.
     pub labels: Vec<String>,
-    /// It has a website configuration.
+    /// The bucket has a website configuration.
     pub website: bool,
-    /// It is being migrated from another store.
+    /// The bucket is being migrated from another store.
     pub migrating: bool,
     /// Why the bucket's settings cannot be read. All other fields are then meaningless.
     #[serde(skip_serializing_if = "Option::is_none")]

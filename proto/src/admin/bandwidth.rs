@@ -27,9 +27,9 @@ pub struct ZoneBandwidth {
 pub struct MachineBandwidth {
     /// The ID of its storage node, or else of its gateway.
     pub id: NodeId,
-    /// Its name in the roster, or else its host name, or else the start of its ID.
+    /// The machine's name in the roster, or else its host name, or else the start of its ID.
     pub name: String,
-    /// It is a gateway without a storage node on the same machine.
+    /// The member is a gateway without a storage node on the same machine.
     pub is_gateway: bool,
     pub is_up: bool,
     /// `null` if it is down, or runs release 0.3 or older.
@@ -38,7 +38,7 @@ pub struct MachineBandwidth {
     pub download: Option<TransferRate>,
     /// `null` if it is down, or has no role in the layout.
     pub catch_up: Option<CatchUp>,
-    /// Its bandwidth file cannot be read, so the limits in that file are not applied.
+    /// The machine's bandwidth file cannot be read, so the limits in that file are not applied.
     pub is_file_invalid: bool,
 }
 

@@ -76,7 +76,7 @@ pub struct EncryptionProgress {
     pub remaining_bytes: Option<u64>,
     /// What the stage is waiting for, each as a noun phrase.
     pub waiting_for: Vec<String>,
-    /// It cannot finish until an operator acts.
+    /// The conversion cannot finish until an operator acts.
     pub is_blocked: bool,
     /// Why the last attempt failed. It is retried.
     pub error: Option<String>,
@@ -135,10 +135,10 @@ pub struct RejectedRows {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RejectionCause {
-    /// It was altered, fabricated, or sent in place of another row.
+    /// The row was altered, fabricated, or sent in place of another row.
     Forged,
-    /// It is plaintext: fabricated, or restored from before the cluster was encrypted.
+    /// The row is plaintext: fabricated, or restored from before the cluster was encrypted.
     Unauthenticated,
-    /// It names a retired key generation, as does a row that was restored from before a rotation.
+    /// The row names a retired key generation, as does a row that was restored from before a rotation.
     Retired,
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct BucketFeed {
     pub bucket_id: BucketId,
-    /// Its first global alias, or else its ID.
+    /// The bucket's first global alias, or else its ID.
     pub bucket: String,
     /// How long an undelivered event is kept.
     pub keep_secs: u64,

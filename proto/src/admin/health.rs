@@ -185,13 +185,13 @@ pub struct StoredData {
 #[serde(rename_all = "camelCase")]
 pub enum NodeState {
     Up,
-    /// It is fetching data that it should already have.
+    /// The node is fetching data that it should already have.
     Refilling,
-    /// Its data disks or its metadata reject writes.
+    /// The node's data disks or its metadata reject writes.
     ReadOnly,
-    /// It is connected, but does not report its state.
+    /// The node is connected, but does not report its state.
     Unresponsive,
-    /// It is running, but this gateway or another node cannot connect to it.
+    /// The node is running, but this gateway or another node cannot connect to it.
     Unreachable,
     /// No member receives traffic from it.
     Down,

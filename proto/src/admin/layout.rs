@@ -273,11 +273,11 @@ pub struct LayoutVersion {
 /// The status of a layout version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LayoutVersionStatus {
-    /// It is active, or data is moving to it.
+    /// The version is active, or data is moving to it.
     Current,
     /// Data is moving away from it.
     Draining,
-    /// It is no longer in use. This release never returns such versions.
+    /// The version is no longer in use. This release never returns such versions.
     Historical,
     /// *Extension*, in `queued` only: it was applied and is waiting for earlier changes.
     Queued,
@@ -287,11 +287,11 @@ pub enum LayoutVersionStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutTracker {
-    /// It knows of this version.
+    /// The node knows of this version.
     pub ack: u64,
-    /// It has all data that this version assigns to it.
+    /// The node has all data that this version assigns to it.
     pub sync: u64,
-    /// It knows that every node has synced this version.
+    /// The node knows that every node has synced this version.
     pub sync_ack: u64,
 }
 
@@ -311,7 +311,7 @@ pub struct LayoutNodeProgress {
     pub waited_for: bool,
     /// Whether an operator chose not to wait for it.
     pub skipped: bool,
-    /// Its last reported epoch; absent if it never reported.
+    /// The node's last reported epoch; absent if it never reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// Whether it has all data that the current version assigns to it.

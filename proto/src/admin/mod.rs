@@ -61,12 +61,12 @@ macro_rules! endpoints {
         impl Endpoint {
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// Its name, as in paths and token scopes.
+            /// The endpoint's name, as in paths and token scopes.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// Its HTTP method.
+            /// The endpoint's HTTP method.
             pub fn method(self) -> &'static str {
                 match self { $(Self::$name => stringify!($method),)* }
             }
@@ -202,7 +202,7 @@ pub struct Node {
     pub id: NodeId,
     /// Whether the gateway that answers is connected to it.
     pub is_up: bool,
-    /// It holds data of an earlier layout that is being moved away.
+    /// The node holds data of an earlier layout that is being moved away.
     pub draining: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
@@ -214,7 +214,7 @@ pub struct Node {
     /// Present if the node is down and was seen before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_secs_ago: Option<u64>,
-    /// Its role in the applied layout.
+    /// The node's role in the applied layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

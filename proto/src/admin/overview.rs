@@ -21,7 +21,7 @@ pub struct ClusterTopology {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GatewayStatus {
-    /// It changes at each start, unless `identity_file` is set.
+    /// The ID changes at each start, unless `identity_file` is set.
     pub id: NodeId,
     /// For a gateway before 0.3, possibly its IP address.
     pub hostname: String,

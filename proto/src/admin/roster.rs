@@ -50,9 +50,9 @@ pub struct Machine {
     /// No other gateway has confirmed the admission of its gateway, which therefore has no keys and no rights.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pending: bool,
-    /// Its node only bridges connections, and can have no role in the layout.
+    /// The machine's node only bridges connections, and can have no role in the layout.
     pub bridge_only: bool,
-    /// Its node is a witness in the layout, or is staged as one.
+    /// The machine's node is a witness in the layout, or is staged as one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
     pub removed: bool,
@@ -163,7 +163,7 @@ pub struct CreatedInvitation {
     pub registrar: RegistrarInfo,
     /// The earlier invitations of this name, which it cancels.
     pub replaces: Vec<NodeId>,
-    /// It grants a gateway, or cancels an invitation that does.
+    /// The invitation grants a gateway, or cancels one that does.
     pub needs_recovery_key: bool,
     /// The encryption state, which determines what the host of a storage node can read.
     #[serde(default)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct NodeInfo {
     pub node_id: NodeId,
     pub is_up: bool,
-    /// It holds data of an earlier layout that is being moved away.
+    /// The node holds data of an earlier layout that is being moved away.
     pub draining: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,

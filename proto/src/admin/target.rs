@@ -36,7 +36,7 @@ pub enum WebhookFormat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetBucket {
     pub id: BucketId,
-    /// Its first global alias, or else its ID.
+    /// The bucket's first global alias, or else its ID.
     pub name: String,
 }
 
@@ -107,7 +107,7 @@ pub struct TargetSettings {
     pub region: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
-    /// It is required again when `endpoint` or `accessKeyId` changes.
+    /// The secret key is required again when `endpoint` or `accessKeyId` changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_access_key: Option<String>,
     /// Address buckets as `BUCKET.HOST` instead of `HOST/BUCKET`.

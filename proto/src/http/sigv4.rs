@@ -1,9 +1,11 @@
 //! Signature Version 4: the credential scope, the string to sign and the signing key. Pure functions; the names follow AWS's documents.
 
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use aws_lc_rs::digest::{self, SHA256};
+use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use data_encoding::HEXLOWER;
 use jiff::Timestamp;
 use jiff::tz::Offset;
-use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 /// The only algorithm.
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -44,32 +46,56 @@ impl Credential {
 
 /// HMAC-SHA256.
 pub fn hmac(key: &[u8], data: &[u8]) -> [u8; 32] {
-    // HMAC takes keys of any length: the empty fallback is never reached.
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; 32] };
-    mac.update(data);
-    mac.finalize().into_bytes().into()
+    let tag = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), data);
+    std::array::from_fn(|at| tag.as_ref()[at])
 }
 
 /// SHA-256 in hex.
 pub fn sha256_hex(data: &[u8]) -> String {
-    hex::encode(Sha256::digest(data))
+    HEXLOWER.encode(digest::digest(&SHA256, data).as_ref())
 }
 
-/// A key that signs for one day, region and service. Not printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SigningKey([u8; 32]);
+/// The SHA-256 of a payload. Unlike the `sha2` crate, AWS-LC uses vector instructions on processors without SHA extensions.
+pub struct Sha256(digest::Context);
+
+impl Default for Sha256 {
+    fn default() -> Self {
+        Self(digest::Context::new(&SHA256))
+    }
+}
+
+impl Sha256 {
+    pub fn update(&mut self, data: impl AsRef<[u8]>) {
+        self.0.update(data.as_ref());
+    }
+
+    pub fn finalize(self) -> [u8; 32] {
+        let digest = self.0.finish();
+        std::array::from_fn(|at| digest.as_ref()[at])
+    }
+}
+
+impl std::fmt::Debug for Sha256 {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Sha256")
+    }
+}
+
+/// A key that signs for one day, region and service. It keeps the HMAC's initial state, which saves a third of each signature's hashing.
+#[derive(Clone)]
+pub struct SigningKey(Arc<hmac::Key>);
 
 impl SigningKey {
     pub fn derive(secret: &str, credential: &Credential) -> Self {
         let day = hmac(format!("AWS4{secret}").as_bytes(), credential.date.as_bytes());
         let region = hmac(&day, credential.region.as_bytes());
         let service = hmac(&region, credential.service.as_bytes());
-        Self(hmac(&service, b"aws4_request"))
+        Self(Arc::new(hmac::Key::new(HMAC_SHA256, &hmac(&service, b"aws4_request"))))
     }
 
     /// The signature of a string to sign, in hex.
     pub fn sign(&self, string_to_sign: &str) -> String {
-        hex::encode(hmac(&self.0, string_to_sign.as_bytes()))
+        HEXLOWER.encode(hmac::sign(&self.0, string_to_sign.as_bytes()).as_ref())
     }
 }
 

@@ -16,7 +16,7 @@ pub struct DiskStats {
     pub total: u64,
     /// What may still be written before the disk counts as full.
     pub available: u64,
-    /// Share of new blocks: the configured capacity, or `total`.
+    /// Placement weight for new blocks: the configured capacity, or `total`.
     pub weight: u64,
     /// Blocks in the index.
     pub blocks: u64,
@@ -31,14 +31,14 @@ pub struct DiskStats {
     pub health: Health,
     /// The file system's ID, which identifies directories that share free space. `None` if a capacity is configured.
     #[serde(skip)]
-    pub shares: Option<u64>,
+    pub file_system: Option<u64>,
 }
 
 pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
     // Do not query a hung disk.
     let refreshed = if volume.health() == Health::Hanging { None } else { volume.refresh() };
     let (space, available) = refreshed.unwrap_or_default();
-    let usage = volume.usage.lock().clone();
+    let (health, usage) = (volume.health(), volume.usage.lock());
     DiskStats {
         id: Some(volume.id),
         path: volume.name.clone(),
@@ -50,8 +50,8 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         dead_bytes: usage.file_bytes().saturating_sub(usage.live_bytes() + usage.retained_bytes()),
         retained_bytes: usage.retained_bytes(),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
-        health: volume.health(),
-        shares: volume.file_system.filter(|_| volume.capacity.is_none()),
+        health,
+        file_system: volume.file_system.filter(|_| volume.capacity.is_none()),
     }
 }
 
@@ -69,6 +69,6 @@ pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> Disk
         retained_bytes: 0,
         corrupt: 0,
         health: Health::Failed { reason: reason.to_owned() },
-        shares: None,
+        file_system: None,
     }
 }

@@ -54,7 +54,7 @@ struct Segment {
 }
 
 /// The counts of one disk.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Usage {
     plain: LiveCounts,
     /// Erasure-coded fragments. They are also counted in their segments.
@@ -62,6 +62,8 @@ pub(super) struct Usage {
     /// Copies that are kept for recovery points. Also counted in `plain` or in their segments, so that compaction keeps them.
     retained: LiveCounts,
     segments: BTreeMap<u32, Segment>,
+    /// The sum of `segments`. Every write and deletion reads it, and a full disk has tens of thousands of segments.
+    total: Segment,
 }
 
 fn clamp_to_zero(count: i64) -> u64 {
@@ -70,7 +72,8 @@ fn clamp_to_zero(count: i64) -> u64 {
 
 impl Usage {
     pub(super) fn set_file_bytes(&mut self, segment: u32, bytes: u64) {
-        self.segments.entry(segment).or_default().file_bytes = bytes;
+        let before = std::mem::replace(&mut self.segments.entry(segment).or_default().file_bytes, bytes);
+        self.total.file_bytes = self.total.file_bytes - before + bytes;
     }
 
     /// Length of a segment's file; `None` if there is no such segment.
@@ -79,12 +82,15 @@ impl Usage {
     }
 
     pub(super) fn forget_segment(&mut self, segment: u32) {
-        self.segments.remove(&segment);
+        if let Some(Segment { file_bytes, live }) = self.segments.remove(&segment) {
+            self.total.file_bytes -= file_bytes;
+            self.total.live += LiveCounts { blocks: -live.blocks, bytes: -live.bytes };
+        }
     }
 
     /// Resets the live counts before a recount.
     pub(super) fn reset_live(&mut self) {
-        (self.plain, self.fragments, self.retained) = Default::default();
+        (self.plain, self.fragments, self.retained, self.total.live) = Default::default();
         for segment in self.segments.values_mut() {
             segment.live = LiveCounts::default();
         }
@@ -118,18 +124,16 @@ impl Usage {
                 match self.segments.get_mut(&segment) {
                     Some(segment) => segment.live += change,
                     // The segment has been removed, so there is nothing to subtract from.
-                    None if blocks < 0 => {}
+                    None if blocks < 0 => return,
                     None => self.segments.entry(segment).or_default().live += change,
                 }
+                self.total.live += change;
             }
         }
     }
 
     pub(super) fn blocks(&self) -> u64 {
-        clamp_to_zero(
-            self.plain.blocks - self.retained.blocks
-                + self.segments.values().map(|s| s.live.blocks).sum::<i64>(),
-        )
+        clamp_to_zero(self.plain.blocks - self.retained.blocks + self.total.live.blocks)
     }
 
     /// The number of fragments in the index, and their bytes.
@@ -139,15 +143,12 @@ impl Usage {
 
     /// Bytes of blocks in the index.
     pub(super) fn live_bytes(&self) -> u64 {
-        clamp_to_zero(
-            self.plain.bytes - self.retained.bytes
-                + self.segments.values().map(|s| s.live.bytes).sum::<i64>(),
-        )
+        clamp_to_zero(self.plain.bytes - self.retained.bytes + self.total.live.bytes)
     }
 
     /// Bytes the blocks take on the disk, dead ones included.
     pub(super) fn file_bytes(&self) -> u64 {
-        clamp_to_zero(self.plain.bytes) + self.segments.values().map(|s| s.file_bytes).sum::<u64>()
+        clamp_to_zero(self.plain.bytes) + self.total.file_bytes
     }
 
     pub(super) fn segments(&self) -> BTreeMap<u32, SegmentUsage> {
@@ -157,5 +158,35 @@ impl Usage {
             live_blocks: clamp_to_zero(segment.live.blocks),
         };
         self.segments.iter().map(|(number, segment)| (*number, usage(segment))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blocks::DiskId;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn totals_equal_the_sum_of_the_segments(steps in prop::collection::vec((0..6, 0..3u32, 0..9000u32), 0..40)) {
+            let mut usage = Usage::default();
+            for (operation, segment, len) in steps {
+                let place = DiskAddress::Packed { segment, offset: 0 };
+                let location = Location { disk: DiskId(1), place, len, fragment: None };
+                match operation {
+                    0 => usage.set_file_bytes(segment, len.into()),
+                    1 => usage.add(&location),
+                    2 => usage.remove(&location),
+                    3 => usage.change_retained(&location, 1),
+                    4 => usage.forget_segment(segment),
+                    _ => usage.reset_live(),
+                }
+                let segments = || usage.segments.values();
+                prop_assert_eq!(usage.total.file_bytes, segments().map(|s| s.file_bytes).sum::<u64>());
+                prop_assert_eq!(usage.total.live.blocks, segments().map(|s| s.live.blocks).sum::<i64>());
+                prop_assert_eq!(usage.total.live.bytes, segments().map(|s| s.live.bytes).sum::<i64>());
+            }
+        }
     }
 }

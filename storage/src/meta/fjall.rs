@@ -13,17 +13,16 @@
 //! After a flush or compaction, the engine syncs its table list under a lock that blocks all reads and writes of the keyspace: for milliseconds, or
 //! seconds on a busy disk. Replicas receive the same rows, so equal memtables would fill together and stall all replicas at once. Each node therefore
 //! has its own memtable size ([`Config::for_node`]).
-//!
-//! Memory: [`Config`] bounds the cache and the write buffers. fjall fixes a keyspace's write buffer size and compaction file size when the keyspace
-//! is created, so changes to `memtable_bytes` or to the file size apply only to new directories.
 
 use super::{
     Batch, Direction, Engine, Identity, KeyRange, MetaError, Space, SpaceStats, Stats, Step, View, Visitor,
     format,
 };
+pub use config::Config;
 use error::engine_error;
 use files::HeldFiles;
 use upkeep::Blobs;
+mod config;
 #[cfg(test)]
 mod defects;
 mod error;
@@ -33,12 +32,7 @@ mod spin;
 mod upkeep;
 
 use bytes::Bytes;
-use fjall::compaction::Leveled;
-use fjall::{
-    AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable,
-    Snapshot,
-};
-use hayloft_common::id::NodeId;
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode, Readable, Snapshot};
 use parking_lot::{Mutex, RwLock};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -46,66 +40,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Details smaller than this many bytes stay in the tree, because a blob costs a second read.
-const BLOB_MIN: u32 = 2048;
 /// How many entries a scan steps over to reach a near key before it starts a new search.
 const STEPS_BEFORE_SEEK: usize = 4;
 /// The attempts, and the delay between them, to open a locked directory. The previous engine may still be closing.
 const OPEN_ATTEMPTS: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));
 /// fjall's smallest journal limit.
 const MIN_JOURNAL: u64 = 64 << 20;
-
-/// How much memory and disk the engine may use.
-#[derive(Clone, Debug)]
-pub struct Config {
-    pub path: PathBuf,
-    /// Cache of tables' blocks, in bytes.
-    pub cache_bytes: u64,
-    /// Write buffers of all keyspaces together, in bytes; under heavy writing up to four times as much
-    /// until it is flushed.
-    pub memtable_bytes: u64,
-    /// Journal on disk, in bytes, above which buffers are flushed early; at least 64 MiB.
-    pub journal_bytes: u64,
-    /// Threads that flush and compact. fjall keeps the first for flushing.
-    pub workers: usize,
-}
-
-impl Config {
-    /// Sizes for a storage node that stays under 64 MiB when idle.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self {
-            path: path.into(),
-            cache_bytes: 16 << 20,
-            memtable_bytes: 32 << 20,
-            journal_bytes: 128 << 20,
-            workers: 3,
-        }
-    }
-
-    /// Derives a node-specific memtable size, of at least half the configured one.
-    ///
-    /// When the engine adds a table to a keyspace, it syncs the table list under a lock that blocks all reads and writes of that keyspace, for
-    /// seconds on a busy disk. Replicas receive the same rows, so with equal memtables they would all flush and stall at the same time.
-    #[must_use]
-    pub fn for_node(mut self, node: &NodeId) -> Self {
-        let share = u64::from(u16::from_be_bytes([node.0[0], node.0[1]]));
-        self.memtable_bytes = self.memtable_bytes / 2 + self.memtable_bytes / 2 * share / u64::from(u16::MAX);
-        self
-    }
-
-    /// The memtable size of a keyspace. Write-heavy keyspaces share 7/8 of the budget, so that they flush less often. Even a small flush takes a
-    /// dozen syncs, or 200 ms on a hard disk, and locks the keyspace for half of that time.
-    fn memtable_of(&self, space: Space) -> u64 {
-        let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
-        let others = Space::COUNT as u64 - busy;
-        let share = if space.is_busy() {
-            self.memtable_bytes * 7 / 8 / busy
-        } else {
-            self.memtable_bytes / 8 / others
-        };
-        share.max(64 << 10)
-    }
-}
 
 /// The fjall engine. It holds the directory's lock from opening until it is dropped.
 pub struct FjallEngine {
@@ -185,16 +125,7 @@ impl FjallEngine {
             if !db.keyspace_exists(space.name()) {
                 created.push(space);
             }
-            let options = || {
-                let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
-                let levels = Leveled::default().with_table_target_size(files::FILE_BYTES);
-                let options = options.compaction_strategy(Arc::new(levels));
-                let blobs = KvSeparationOptions::default()
-                    .separation_threshold(BLOB_MIN)
-                    .file_target_size(files::FILE_BYTES);
-                options.with_kv_separation((space == Space::Detail).then_some(blobs))
-            };
-            spaces.push(db.keyspace(space.name(), options).map_err(failed)?);
+            spaces.push(db.keyspace(space.name(), || config.options_of(space)).map_err(failed)?);
         }
         let blobs_at_compaction =
             spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
@@ -249,6 +180,12 @@ impl FjallEngine {
             self.commit(upkeep::no_op_deletes(&[Space::Node]), false)?;
             upkeep::flush_memtables(std::slice::from_ref(self.space(Space::Node)))
         })
+    }
+
+    /// Starts flushing every keyspace, after which fjall deletes all journals but the active one.
+    fn release_journals(&self) -> Result<(), MetaError> {
+        self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
+        upkeep::flush_memtables(&self.spaces)
     }
 
     fn check_writable(&self) -> Result<(), MetaError> {
@@ -327,14 +264,12 @@ impl Engine for FjallEngine {
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());
         }
-        self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
-        upkeep::flush_memtables(&self.spaces)
+        self.release_journals()
     }
 
     fn prepare_restart(&self) -> Result<(), MetaError> {
         if self.db.journal_count() > 1 {
-            self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
-            upkeep::flush_memtables(&self.spaces)?;
+            self.release_journals()?;
             upkeep::wait(|| self.db.journal_count() == 1);
         }
         Ok(())
@@ -470,7 +405,7 @@ fn open_error(path: &Path, error: fjall::Error) -> MetaError {
 mod tests {
     use super::*;
     use crate::meta::conformance;
-    use hayloft_common::id::ClusterId;
+    use hayloft_common::id::{ClusterId, NodeId};
     use std::time::Duration;
 
     const IDENTITY: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };

@@ -44,7 +44,7 @@ enum StateKind {
 struct Inner {
     schedule: Schedule,
     disks: BTreeMap<DiskId, Arc<DiskTask>>,
-    /// The time up to which the node's running time has been added to the ages of the points.
+    /// When uptime was last added to the recovery points' ages.
     counted_ms: u64,
     /// When the first change after the last state was noticed.
     changed_at: Option<Duration>,
@@ -260,7 +260,7 @@ impl Mirror {
         self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
     }
 
-    /// All points that may need a block copy that left the index before this call. Returns `None` while the list is uncertain, because a point is
+    /// The recovery points that may still need a block that was removed from the index before this call. Returns `None` while the list is uncertain, because a point is
     /// being written or a catalog is unread.
     pub async fn points(&self) -> Option<Points> {
         let _operation = self.begin(DiskTask::is_loading).await;

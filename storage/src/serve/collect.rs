@@ -1,4 +1,4 @@
-//! Handlers for the garbage collection workers of other nodes: reading which versions rows hold and when references were renewed,
+//! Handlers for the garbage collection workers of other nodes: reporting the versions stored in rows and the renewal times of block references,
 //! confirming tombstones, and removing those that all replicas hold.
 
 use super::{HandlerResult, Request, Service, reply, undecided};
@@ -45,7 +45,7 @@ fn tombstone_placement(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
 impl Service {
     /// Merges tombstones, and reports for each whether it is now exactly the stored row. Every node that takes part in the partition must
     /// confirm this twice before a tombstone is removed.
-    pub(super) async fn hold_tombstones(&self, request: Request<HoldTombstones>) -> HandlerResult {
+    pub(super) async fn confirm_tombstones(&self, request: Request<HoldTombstones>) -> HandlerResult {
         let Request { epoch, message: HoldTombstones { table, partition, rows }, .. } = request;
         check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         let layout = self.node.control.cluster.layout();

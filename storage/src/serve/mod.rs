@@ -155,7 +155,7 @@ handlers! {
         ReadLeaves => read_leaves,
         SyncRows => sync_rows,
         SumReferences => sum_references,
-        HoldTombstones => hold_tombstones,
+        HoldTombstones => confirm_tombstones,
         CollectTombstones => collect_tombstones,
         ExchangeRounds => exchange_rounds,
         ReadIncomplete => read_incomplete,

@@ -6,7 +6,7 @@
 
 use super::sigv4::{self, SigningKey};
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+use hayloft_proto::http::sigv4::Sha256;
 
 /// The maximum length of a chunk header or trailer, in bytes.
 const MAX_LINE: usize = 4096;
@@ -114,7 +114,7 @@ impl ChunkDecoder {
             remaining: length,
             state: State::Head,
             line: Vec::new(),
-            hash: Sha256::new(),
+            hash: Sha256::default(),
             signature: String::new(),
             trailers: Vec::new(),
             trailer_signature: None,
@@ -279,7 +279,7 @@ impl ChunkDecoder {
         if let Some(signer) = &mut self.signer {
             let signature =
                 self.trailer_signature.as_deref().ok_or(ChunkError::Trailer(NO_TRAILER_SIGNATURE))?;
-            let mut hash = Sha256::new();
+            let mut hash = Sha256::default();
             for (name, value) in &self.trailers {
                 hash.update(format!("{name}:{value}\n"));
             }

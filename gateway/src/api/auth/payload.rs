@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures::Stream;
-use sha2::{Digest as _, Sha256};
+use hayloft_proto::http::sigv4::Sha256;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_signed_hash_is_verified_at_the_end() {
-        let hashed = Payload::Hashed(Sha256::digest(b"abc").into());
+        let hashed = Payload::Hashed(<sha2::Sha256 as sha2::Digest>::digest(b"abc").into());
         assert_eq!(read(&["ab", "c"], hashed.clone(), 3, None).await.unwrap(), b"abc");
         assert_eq!(read(&["ab", "d"], hashed, 3, None).await, Err(BodyFault::BadPayloadHash));
         assert_eq!(read(&["x"], Payload::Unsigned, 1, None).await.unwrap(), b"x");

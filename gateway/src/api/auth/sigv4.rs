@@ -125,7 +125,10 @@ mod tests {
         for (secret, credential) in
             [("a", &today), ("a", &today), ("b", &today), ("a", &today), ("a", &tomorrow)]
         {
-            assert!(keys.derive(secret, credential) == SigningKey::derive(secret, credential));
+            assert_eq!(
+                keys.derive(secret, credential).sign("text"),
+                SigningKey::derive(secret, credential).sign("text")
+            );
         }
     }
 

@@ -11,7 +11,7 @@
 //! - [`Outcome::Aborted`], a failed condition or `Conflict`: no attempt took effect, and none ever will.
 //! - Any other error: it is unknown, for example because too few nodes answer.
 //!
-//! Each attempt carries the events of its changes, and the driver settles them before it answers ([`Outbox`]).
+//! Each attempt also writes its change feed events, and the driver commits or aborts them before it returns ([`Outbox`]).
 //!
 //! The protocol and its proof are in `common/docs/conditional-writes.md`.
 
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 /// What an operation does in one attempt.
 pub(crate) enum Step<A> {
-    /// Writes these rows in one transaction, the object's own first. `etag` is that of the object they leave, if any. `changes` are for
+    /// Writes these rows in one transaction, starting with the object row. `etag` is the ETag of the key's current object after the write, if any. `changes` are for
     /// the change feed.
     Commit { rows: Vec<RowBytes>, etag: Option<String>, changes: Vec<Change> },
     /// Writes nothing and ends with this value, unless an earlier attempt turns out to have taken effect.
@@ -84,7 +84,7 @@ impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for AlwaysCommit<
     }
 }
 
-/// A plan that writes one row which leaves no object, such as a tombstone.
+/// A plan that writes one row after which the key has no current object, such as a tombstone.
 struct Remove<F> {
     make: F,
     change: Change,
@@ -126,7 +126,7 @@ enum Status {
     Committed,
 }
 
-/// A write of an object's row that replaces exactly the state on which it was decided.
+/// A write of an object's row that commits only if the row is unchanged since it was read.
 pub(crate) struct ConditionalWrite {
     operation: Box<dyn Conditional>,
     /// The client's condition, if it has one.
@@ -295,7 +295,7 @@ impl ConditionalWrite {
         Err(self.contention())
     }
 
-    /// Runs a write of one row that leaves no object, such as a tombstone.
+    /// Runs a write of one row after which the key has no current object, such as a tombstone.
     pub(crate) async fn run_with_row(
         mut self,
         change: Change,

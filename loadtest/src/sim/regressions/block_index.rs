@@ -77,3 +77,37 @@ fn a_start_completes_an_interrupted_rebuild() {
         assert_survives(&ctx).await;
     });
 }
+
+fn indexed_blocks(world: &World) -> Vec<Vec<u8>> {
+    let mut blocks = Vec::new();
+    if let Some(node) = world.node(0) {
+        node.rows
+            .engine
+            .for_each(Space::BlockIndex, &KeyRange::all(), &mut |key, _| blocks.push(key.to_vec()))
+            .unwrap();
+    }
+    blocks
+}
+
+/// The index has the right number of entries throughout, so only a comparison of their contents finds the damage.
+#[test]
+fn the_scan_after_a_crash_restores_a_missing_entry_and_removes_an_unreferenced_one() {
+    scenario(|ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.put("t", 0, "key", 4 * BLOCK as u64, 0).await);
+        // Long enough for a checkpoint, so that replaying the redo records does not restore the entry.
+        sleep(5 * MINUTE).await;
+        let (intact, engine) = (indexed_blocks(world), world.node(0).unwrap().rows.engine.clone());
+        let mut damage = Batch::of_delete(Space::BlockIndex, intact[0].clone());
+        damage.put(
+            Space::BlockIndex,
+            vec![7; 32],
+            engine.get(Space::BlockIndex, &intact[0]).unwrap().unwrap(),
+        );
+        engine.commit(damage, true).unwrap();
+        drop(engine);
+        world.crash(0, true, 0);
+        world.start(0);
+        wait_until("the index is repaired", 30 * MINUTE, || indexed_blocks(world) == intact).await;
+    });
+}

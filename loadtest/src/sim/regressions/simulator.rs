@@ -51,7 +51,7 @@ fn a_node_that_cannot_start_on_a_full_metadata_disk_is_restarted() {
 }
 
 #[test]
-fn a_complete_without_an_answer_stays_unknown_if_its_retries_find_the_gateway_down() {
+fn a_multipart_completion_stays_unknown_if_its_response_is_lost_and_retries_fail() {
     scenario(|ctx| async move {
         let world = &ctx.world;
         let content = ContentSpec::fresh("key", ctx.history.generation(), 100);

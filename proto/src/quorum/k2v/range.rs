@@ -1,7 +1,7 @@
 //! Range reads: merges the pages of a read quorum exactly.
 //!
-//! A page covers all rows of its node up to its end, so the merge is complete up to the earliest end. A node returns a row that its filter
-//! excludes as a hash. If all hashes match, the merged row would be excluded too; otherwise the item is read by key. Filters therefore apply to
+//! A page covers all rows of its node up to its end, so the merge is complete up to the earliest end. A node returns only the hash of a row that the filter excludes.
+//! If all hashes match, the merged row would be excluded too; otherwise the item is read by key. Filters therefore apply to
 //! merged items, and excluded rows cost little bandwidth.
 
 use super::all_nodes::is_before;
@@ -138,7 +138,7 @@ impl Reader {
         let needs_write_back = self.monotonic && !replies.is_stable;
         for (key, copies) in &copies {
             let key = std::str::from_utf8(key).map_err(|e| K2vError::Damaged(e.to_string()))?.to_owned();
-            // In a reply of unseen rows, a replica may have omitted an older state of the row.
+            // A poll returns only rows changed since its marker, so a replica that sent no entry may still hold an older state.
             let partial = want == Want::Unseen && copies.iter().any(Option::is_none);
             match classify(&self.cluster, copies, needs_write_back)? {
                 Verdict::Excluded => {}

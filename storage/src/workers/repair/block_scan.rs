@@ -9,16 +9,19 @@
 //! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with
 //! shares, and on demand (`hayloft repair blocks`). It resumes after a restart.
 
+use super::copy_digest;
 use crate::blocks::{DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, MetaError, Space, Step};
 use crate::node::{Node, copy_at};
 use crate::rounds::{self, BLOCK_SCAN, Round};
+use crate::tables::digest::Digest;
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
 use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
+use hayloft_common::layout::Partition;
 use hayloft_common::schema::{TableId, placement_hash_of_block};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -38,7 +41,11 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct BlockScan {
     /// The store's count of reopened disks when the last round began.
     reopened: Mutex<u64>,
+    digest: Mutex<Option<(RoundAndEpoch, Arc<Digest>)>>,
 }
+
+/// The scan round and the layout epoch for which a digest is valid.
+type RoundAndEpoch = (u64, u64);
 
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.request_round(NAME).await
@@ -129,6 +136,20 @@ impl BlockScan {
         lost || node.blocks.store.reopened() != *self.reopened.lock()
     }
 
+    /// The digest that tells which blocks of this round need a lookup. Computes it on first use.
+    async fn digest(&self, node: &Arc<Node>, round: &Round) -> Result<Arc<Digest>, WorkerError> {
+        let layout = node.control.cluster.layout();
+        let current = (round.number, layout.epoch);
+        if let Some((_, digest)) = self.digest.lock().clone().filter(|(valid_for, _)| *valid_for == current) {
+            return Ok(digest);
+        }
+        let partitions = (0..layout.current.partitions()).map(|number| Partition(number as u16));
+        let held: Vec<_> = partitions.filter(|partition| layout.holds(node.id, *partition)).collect();
+        let digest = Arc::new(copy_digest::compute(node, &held, is_on_disk).await?);
+        *self.digest.lock() = Some((current, digest.clone()));
+        Ok(digest)
+    }
+
     async fn advance(
         &self,
         background: &Arc<Background>,
@@ -139,8 +160,10 @@ impl BlockScan {
         let (pass, position) =
             round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, position)| (*pass, position));
         let (cursor, examined, found) = match pass {
-            REFERENCES => self.references(background, position.to_vec()).await?,
-            INDEX => self.index(background, position.to_vec()).await?,
+            REFERENCES => {
+                self.references(background, self.digest(node, round).await?, position.to_vec()).await?
+            }
+            INDEX => self.index(background, self.digest(node, round).await?, position.to_vec()).await?,
             _ => self.files(node, position, report).await?,
         };
         let now = node.env.wall_millis();
@@ -165,6 +188,7 @@ impl BlockScan {
         report.progress(round.done + examined, round.all.max(round.done + examined));
         report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
         if ended {
+            *self.digest.lock() = None;
             let found = round.faults + found;
             tracing::info!(found, "block scan finished");
         }
@@ -175,17 +199,24 @@ impl BlockScan {
     async fn references(
         &self,
         background: &Arc<Background>,
+        digest: Arc<Digest>,
         from: Vec<u8>,
     ) -> Result<StepResult, WorkerError> {
         let node = &background.node;
-        let (page, missing, excess) = read_blocking(node, move |node| read_references(node, from)).await?;
+        let (page, missing, excess) =
+            read_blocking(node, move |node| read_references(node, &digest, from)).await?;
         background.trim_blocks(&excess).await?;
         let found = queue_for_resync(background, missing).await?;
         Ok((Some(page.next(REFERENCES, INDEX)), page.examined, found))
     }
 
     /// Queues index entries that have no live reference or cannot be decoded.
-    async fn index(&self, background: &Arc<Background>, from: Vec<u8>) -> Result<StepResult, WorkerError> {
+    async fn index(
+        &self,
+        background: &Arc<Background>,
+        digest: Arc<Digest>,
+        from: Vec<u8>,
+    ) -> Result<StepResult, WorkerError> {
         let node = &background.node;
         let tables = node.rows.plane()?.tables;
         let read = read_blocking(node, move |node| {
@@ -206,7 +237,7 @@ impl BlockScan {
             })?;
             let mut unneeded = Vec::new();
             for (block, readable) in blocks {
-                if !readable || !tables.is_referenced(&overlay, &block)? {
+                if !readable || !digest.is_matched(&block.0) && !tables.is_referenced(&overlay, &block)? {
                     unneeded.push(block);
                 }
             }
@@ -270,17 +301,21 @@ impl Page {
 }
 
 /// Reads a page of references. Also returns the live blocks for which this node lacks its share, and those for which it exceeds its share.
-fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<Hash>), TablesError> {
+fn read_references(
+    node: &Node,
+    digest: &Digest,
+    from: Vec<u8>,
+) -> Result<(Page, Vec<Hash>, Vec<Hash>), TablesError> {
     let view = node.rows.engine.snapshot();
     let layout = node.control.cluster.layout();
     let (mut page, mut blocks) = (Page::default(), Vec::new());
     let range = KeyRange { from, to: None };
     page.next_key = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
         page.examined += 1;
-        // A damaged reference may be live.
-        let live = Stored::parse(TableId::BlockRef, key, value).map_or(true, |stored| stored.live);
+        // A damaged reference may be live, and is not in the digest.
+        let stored = Stored::parse(TableId::BlockRef, key, value);
         if let Some(block) = key::referenced_block(key)
-            && live
+            && stored.map_or(true, |stored| stored.live && !digest.is_matched(&block.0))
             && blocks.last() != Some(&block)
         {
             blocks.push(block);
@@ -292,8 +327,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
             continue;
         }
         let holding = node.holding(&layout, &*view, &block)?;
-        // If the disk cannot be checked now, assume that the block is there. Disk failures are handled elsewhere.
-        let is_missing = |location| !node.blocks.store.is_present(&block, &location).unwrap_or(true);
+        let is_missing = |location| !is_on_disk(node, &block, &location);
         if holding.needs_fetch() || holding.location.is_some_and(is_missing) {
             missing.push(block);
         } else if holding.is_excess() {
@@ -320,4 +354,9 @@ async fn unindexed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, 
         Ok((listed, unindexed))
     })
     .await
+}
+
+/// Whether the disk has data at `location`. True if the disk cannot be checked now, because disk failures are handled elsewhere.
+fn is_on_disk(node: &Node, block: &Hash, location: &Location) -> bool {
+    node.blocks.store.is_present(block, location).unwrap_or(true)
 }

@@ -9,6 +9,7 @@
 
 pub mod backlog;
 pub mod block_scan;
+mod copy_digest;
 pub(crate) mod former_members;
 pub mod missing_blocks;
 pub(super) mod pull_batch;

@@ -204,7 +204,9 @@ pub(crate) async fn keep_or_free(
         None => Batch::of_delete(Space::Retained, key),
     };
     node.rows.plane()?.commit.submit(Job::entries(entry)).await?;
-    free(node, &block, &location).await;
+    if point.is_none() {
+        free(node, &block, &location).await;
+    }
     Ok(())
 }
 
@@ -384,9 +386,10 @@ pub(crate) async fn release(
     ignore_references: bool,
 ) -> Result<bool, WorkerError> {
     let _guard = lock(node, &block).await?;
-    let had_entry = node.blocks.has_entry(block).await?;
     let job = if ignore_references { Job::release_ignoring_references(block) } else { Job::release(block) };
-    let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had_entry) };
+    let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else {
+        return Ok(!node.blocks.has_entry(block).await?);
+    };
     match Location::decode(&entry) {
         Ok(location) => free(node, &block, &location).await,
         Err(error) => tracing::error!(%block, %error, "cannot decode the location of a released block"),

@@ -1,23 +1,19 @@
 //! The first pass of a verification: finds by ordered scans which blocks and versions need no lookups (`storage/docs/verify.md`).
 
 use super::remote::{DEADLINE, read};
-use crate::blocks::Location;
-use crate::meta::{KeyRange, Space};
 use crate::node::Node;
-use crate::tables::digest::{
-    Digest, Term, copy_term, keys_from, negated, scan_live_references, unmatched_term, version_term,
-};
+use crate::tables::digest::{Digest, Term, unmatched_term, version_term};
 use crate::workers::WorkerError;
+use crate::workers::repair::copy_digest;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
-use hayloft_common::layout::{Partition, Share};
+use hayloft_common::layout::Partition;
 use hayloft_common::schema::{BlockOwner, ManifestRow, Row, TableId};
 use hayloft_proto::message::sync::{ReferenceSums, SumReferences};
 use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-const INDEX_PAGE: usize = 4096;
 /// Summing a reference costs about this many times less than looking it up in a quorum.
 const LOOKUP_COST: usize = 32;
 
@@ -37,7 +33,7 @@ impl Digests {
     ) -> Result<Self, WorkerError> {
         let all = node.control.cluster.layout().current.partitions();
         let references = if checked * LOOKUP_COST >= all { references(node, all).await } else { None };
-        Ok(Self { copies: copies(node, held).await?, references })
+        Ok(Self { copies: copy_digest::compute(node, held, |_, _, _| true).await?, references })
     }
 
     /// Whether this node holds exactly the share of the block that its references require.
@@ -49,45 +45,6 @@ impl Digests {
     pub(super) fn confirms_version(&self, version: VersionId) -> bool {
         self.references.as_ref().is_some_and(|digest| digest.is_matched(&version.0))
     }
-}
-
-async fn copies(node: &Arc<Node>, held: &[Partition]) -> Result<Digest, WorkerError> {
-    let mut digest = Digest::default();
-    for &partition in held {
-        let mut next = Some(Vec::new());
-        while next.is_some() {
-            let keys = keys_from(partition, next);
-            let page = node.blocking(move |node| {
-                let (layout, mut terms) = (node.control.cluster.layout(), Vec::new());
-                let next = scan_live_references(&*node.rows.engine.snapshot(), &keys, |row| {
-                    let share = layout.target_share(node.id, partition, row.class);
-                    terms.extend((share != Share::Nothing).then(|| copy_term(&row.block, share)));
-                })?;
-                // The references to one block are adjacent.
-                terms.dedup();
-                Ok((terms, next))
-            });
-            let terms;
-            (terms, next) = page.await?;
-            digest.add(terms);
-        }
-    }
-    let mut next = Some(Vec::new());
-    while let Some(from) = next {
-        let page = node.blocking(move |node| {
-            let (keys, mut terms) = (KeyRange { from, to: None }, Vec::new());
-            let next =
-                node.rows.engine.scan_page(Space::BlockIndex, &keys, INDEX_PAGE, &mut |key, value| {
-                    let share = node.blocks.held(Location::decode(value).ok());
-                    terms.extend(key[..].try_into().map(|block| negated(copy_term(&Hash(block), share))));
-                })?;
-            Ok((terms, next))
-        });
-        let terms;
-        (terms, next) = page.await?;
-        digest.add(terms);
-    }
-    Ok(digest)
 }
 
 /// Sums all partitions of the cluster. Returns `None` if some partition's replicas are down or run release 0.3.
