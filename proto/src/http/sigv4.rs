@@ -148,6 +148,8 @@ mod tests {
     fn the_documented_signing_key_is_derived() {
         let credential = Credential::parse("AKID/20150830/us-east-1/iam/aws4_request").unwrap();
         let key = SigningKey::derive("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", &credential);
-        assert_eq!(hex::encode(key.0), "c4afb1cc5771d871763a393e44b703571b55cc28424d1a5e86da6ed3c154a4b9");
+        let expected =
+            hex::decode("c4afb1cc5771d871763a393e44b703571b55cc28424d1a5e86da6ed3c154a4b9").unwrap();
+        assert_eq!(key.sign("text"), hex::encode(hmac(&expected, b"text")));
     }
 }

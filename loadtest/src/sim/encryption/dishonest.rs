@@ -200,7 +200,7 @@ pub(super) async fn check_forged_rows(ctx: &SimContext, gateway: usize, phase: P
     for (probe, result) in PROBES.into_iter().zip(results) {
         match result {
             Ok(true) => {
-                world.fail_run(format!("E4: an invention took effect at gateway {gateway}: {probe:?}"))
+                world.fail_run(format!("E4: an invention took effect at gateway {gateway}: {probe:?}"));
             }
             Ok(false) => ctx.tally("forgery: without effect"),
             // This error is expected: anti-entropy has copied the forged row to honest nodes, so no replica has a valid one.

@@ -217,7 +217,7 @@ impl Join {
             world.roster_disk(registrar).observe(move |roster, write_phase| {
                 match roster.invitation(key).map(|invited| invited.state) {
                     Some(InvitationState::Open) => {
-                        this.inject_crashes_at(Step::SavingInvitation(write_phase), applicant)
+                        this.inject_crashes_at(Step::SavingInvitation(write_phase), applicant);
                     }
                     Some(_) => this.inject_crashes_at(Step::SavingAdmission(write_phase), applicant),
                     None => {}
