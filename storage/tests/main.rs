@@ -5,6 +5,7 @@
 mod blocks_crash;
 mod blocks_disk;
 mod blocks_hang;
+mod blocks_loss;
 mod blocks_rates;
 mod blocks_relayed;
 mod blocks_repair;

@@ -262,7 +262,8 @@ impl ProgressDisplay {
         let (done, total) = partitions(history);
         let is_new_phase = self.start.is_none_or(|(epoch, _, _)| epoch != history.epoch);
         let (_, since, done_at_start) = match self.start {
-            Some(start) if !is_new_phase => start,
+            // Until they report on the new change, nodes show the completed previous one. The estimate restarts when the count drops.
+            Some(start @ (_, _, done_at_start)) if !is_new_phase && done_at_start <= done => start,
             _ => *self.start.insert((history.epoch, Instant::now(), done)),
         };
         let mut line = String::new();

@@ -11,7 +11,7 @@ const SAMPLE_SEEDS: u64 = 5_000;
 type Pair = (String, String);
 
 impl Options {
-    /// The default options of a seed. Each feature is drawn independently, here or in [`Knobs::draw`].
+    /// The default options of a seed. Each feature is drawn independently, here or in `Knobs::draw`.
     pub fn drawn(seed: u64) -> Self {
         use {
             Redundancy::{Coding, Copies, Witness},

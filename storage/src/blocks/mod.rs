@@ -412,7 +412,7 @@ impl BlockStore {
         let mut order = self.order(hash);
         if order.is_empty() {
             // Another process may have freed space on a full disk.
-            self.refresh().await?;
+            self.check_disks().await?;
             order = self.order(hash);
         }
         if !order.is_empty() {

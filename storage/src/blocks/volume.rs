@@ -512,15 +512,16 @@ impl Volume {
             DiskAddress::Plain => self.disk.exists(&plain_path(hash).1),
             DiskAddress::Packed { segment, offset } => {
                 let end = u64::from(offset) + (HEADER + location.len as usize) as u64;
-                let fits = self.usage.lock().file_bytes_of(segment).is_some_and(|bytes| end <= bytes);
-                if !fits || (location.len as usize) < self.config.punch_from {
-                    return Ok(fits);
+                if self.usage.lock().file_bytes_of(segment).is_none_or(|bytes| end > bytes) {
+                    return Ok(false);
                 }
-                // A deleted block leaves a hole, and an index restored from a snapshot may still list it. Open the segment by path, because a
-                // cached handle would hide that the file was deleted.
+                // Deleting a block leaves a hole, and so does appending to a segment that another program has truncated. Open the segment by
+                // path, because a cached handle would hide that the file was deleted.
                 match self.disk.open(&segment_path(segment), Access::Read) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-                    file => Ok(!file?.is_hole(end.midpoint(offset.into()))),
+                    file => file.and_then(|file| {
+                        Ok(end <= file.len()? && !file.is_hole(end.midpoint(offset.into())))
+                    }),
                 }
             }
         }

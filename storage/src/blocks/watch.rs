@@ -38,9 +38,31 @@ impl ReturnedDisk {
 }
 
 impl BlockStore {
-    /// Checks all disks. Call this every few seconds to detect disks that were filled, freed, unmounted or deleted externally. Waits at
-    /// most `CHECK_TIMEOUT`.
+    /// The periodic check of all disks. Call it every few seconds and no more often, because a disk that misses several counts as hanging.
     pub async fn refresh(&self) -> Result<(), BlockError> {
+        for volume in self.0.disks.read().volumes.values() {
+            // Count missed checks rather than elapsed time, so that a suspended process does not conclude that its disks hang.
+            if volume.is_checking.load(Ordering::Relaxed)
+                && volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS
+            {
+                volume.event(Event::Hung);
+            }
+        }
+        self.check_disks().await
+    }
+
+    /// As [`BlockStore::is_readable`], after a check of that disk. Call it after a failed read, to tell a lost block from an unmounted disk.
+    pub async fn is_still_readable(&self, location: &Location) -> Result<bool, BlockError> {
+        let Ok(volume) = self.volume(location) else { return Ok(false) };
+        self.blocking_with_permit(volume.reads.clone(), move || {
+            volume.check_health();
+            Ok(volume.health().accepts_reads())
+        })
+        .await
+    }
+
+    /// Detects disks that were filled, freed, unmounted or deleted externally. Skips those that are being checked, and waits at most `CHECK_TIMEOUT`.
+    pub(super) async fn check_disks(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
         let checks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
         match tokio::time::timeout(CHECK_TIMEOUT, checks).await {
@@ -51,10 +73,6 @@ impl BlockStore {
 
     async fn check_health(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
         if volume.is_checking.swap(true, Ordering::Relaxed) {
-            // Count missed checks rather than elapsed time, so that a suspended process does not conclude that its disks hang.
-            if volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS {
-                volume.event(Event::Hung);
-            }
             return Ok(());
         }
         self.blocking(move || {

@@ -185,7 +185,9 @@ impl BlockScan {
         };
         background.block_work.advance_round(node, NAME, round.number, record_step).await?;
         report.count(examined, 0);
-        report.progress(round.done + examined, round.all.max(round.done + examined));
+        // `round.all` is an estimate, which includes overwritten entries.
+        let done = round.done + examined;
+        report.progress(done, if ended { done } else { round.all.max(done) });
         report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
         if ended {
             *self.digest.lock() = None;

@@ -235,8 +235,7 @@ pub(crate) async fn relocate(
     }
     let envelope = match node.blocks.store.get(&block, from).await {
         Err(error) if error.is_lost_copy() => {
-            node.blocks.store.refresh().await?;
-            if !node.blocks.store.is_readable(from) {
+            if !node.blocks.store.is_still_readable(from).await? {
                 return Err(error.into());
             }
             discard_locked(background, block, from, &error).await?;
@@ -285,8 +284,7 @@ pub(crate) async fn discard_copy(
         _ => return Ok(false),
     }
     // A block whose disk was just unmounted is not lost either.
-    node.blocks.store.refresh().await?;
-    if !node.blocks.store.is_readable(location) {
+    if !node.blocks.store.is_still_readable(location).await? {
         return Ok(false);
     }
     discard_locked(background, block, location, cause).await?;

@@ -1,0 +1,43 @@
+//! The block store when another program destroys many blocks at once.
+use crate::blocks_support::*;
+use futures::future::join_all;
+use hayloft_common::env::Env;
+use hayloft_storage::blocks::format::segment_path;
+use hayloft_storage::blocks::{BlockConfig, BlockIndex, DiskConfig, MemoryIndex};
+
+#[tokio::test]
+async fn truncated_blocks_of_any_size_are_absent_even_after_further_appends() {
+    let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
+    let config = BlockConfig { data_fsync: false, ..without_reserve() };
+    let store =
+        open_store(vec![DiskConfig::path(dir.path())], IDENTITY, config, Env::real(), &index).unwrap();
+    let mut blocks = Vec::new();
+    for (seed, len) in (0..).zip([17_000, 3 << 20, 100, 17_000, 3 << 20, 3 << 20]) {
+        blocks.push(put(&store, &index, seed, len).await);
+    }
+    let present = |at: usize| store.is_present(&blocks[at], &index.get(&blocks[at]).unwrap()).unwrap();
+    assert!((0..6).all(present));
+    std::fs::File::options()
+        .write(true)
+        .open(dir.path().join(segment_path(1)))
+        .unwrap()
+        .set_len(18_000)
+        .unwrap();
+    assert!(present(0) && !(1..6).any(present));
+    put(&store, &index, 6, 100).await;
+    // The file system may round the hole inwards, which hides it from the blocks at its ends.
+    assert!(present(0) && !(2..5).any(present));
+}
+
+#[tokio::test]
+async fn concurrent_checks_all_see_the_true_state_of_the_disk() {
+    let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
+    let path = dir.path().join("data");
+    let store = open_store(vec![DiskConfig::path(&path)], IDENTITY, small(), Env::real(), &index).unwrap();
+    let location = index.get(&put(&store, &index, 0, 100).await).unwrap();
+    let check_all =
+        || join_all((0..256).map(|_| async { store.is_still_readable(&location).await.unwrap() }));
+    assert_eq!(check_all().await, [true; 256]);
+    std::fs::rename(&path, dir.path().join("unmounted")).unwrap();
+    assert_eq!(check_all().await, [false; 256]);
+}
