@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(home_links distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract full_node large_node page)
+sections=(home_links distance thin_uplink photos memory stores one_node tls block_size encryption one_client contention writes migration wan outage recovery extract full_node large_node page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -82,6 +82,21 @@ compare_stores() {
 
 stores() { compare_stores stores 3; }
 one_node() { compare_stores one_node 1; }
+
+block_size() {
+    local size
+    for size in 1MiB 4MiB; do
+        start_cluster $size
+        stop_clusters
+        sed -i "1i block_size = \"$size\"" "$work/$size/gateway1/config.toml"
+    done
+    start_cluster 1MiB
+    start_cluster 4MiB
+    for size in 1MiB 4MiB 4MiB 1MiB 1MiB 4MiB; do
+        echo "block_size = $size"
+        hayloft-loadtest bench --cluster "$work/$size.json" --only 64MiB --medium-count 4 --keep
+    done
+}
 
 encryption() {
     hayloft-loadtest beside --unencrypted --rounds 5 --seconds 1 --warm-up 0.3 --medium-count 4 --list-keys 3000 \
