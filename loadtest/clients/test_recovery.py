@@ -43,8 +43,7 @@ def test_closed_survivors_are_given_a_machine_at_a_new_address(new: NewMachine, 
     assert "hayloft layout assign" in printed and "hayloft remove NAME --yes" in printed
     assert assign[:2] == ["layout", "assign"] and remove == ["remove", "paris", "--yes"]
     spare.ctl(*assign)
-    # The removal is refused until both restarted survivors report that they are complete.
-    wait_for(lambda: spare.run(*remove, *key_file).returncode == 0)
+    spare.ctl(*remove, *key_file)
     assert next_commands() == [["layout", "apply", "--copies", "3"], ["layout", "wait"]]
     for command in next_commands():
         spare.ctl(*command)
