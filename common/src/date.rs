@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 
-/// Formats as `2030-01-01T00:00:00.000Z`. Later times are clamped to the end of the year 9999.
+/// Formats as `2030-01-01T00:00:00.000Z`. Out-of-range times are clamped to the end of the year 9999.
 pub fn write_iso(millis: u64) -> String {
     let timestamp = i64::try_from(millis).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let timestamp = timestamp.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC);

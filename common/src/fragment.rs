@@ -5,7 +5,7 @@
 //! block differently.
 //!
 //! ```text
-//! fragment   kind 2 (1 byte) | index 1 | length of the block 4, little-endian | the payload in an envelope (raw or zstd)
+//! fragment   kind = 2 (1 byte) | index (1 byte) | block length (4 bytes, little-endian) | payload in an envelope (raw or zstd)
 //! ```
 //!
 //! Guarantee: [`cut`] and [`rebuild`] work only on bytes that they have checked against the block's hash.
@@ -19,7 +19,7 @@ use std::ops::Range;
 
 /// The number of fragments of a block.
 pub const FRAGMENTS: u8 = 3;
-/// The index of the parity.
+/// The index of the parity fragment.
 pub const PARITY: u8 = 2;
 /// The smallest block that is erasure coded. The halves of a shorter block would be too unequal to save space.
 pub const MIN_BLOCK: usize = 4 * LEAF;
@@ -97,7 +97,7 @@ pub fn index_of(stored: &[u8]) -> Option<u8> {
     }
 }
 
-/// A fragment of the block in `envelope`. `None` if the block should stay whole, because it is short or compresses to a fragment's size or less.
+/// Computes fragment `index` of the block in `envelope`. `None` if the block is too short, or the fragment is no smaller than `envelope`.
 pub fn cut(envelope: &Bytes, block: &Hash, index: u8) -> Result<Option<Bytes>, FragmentError> {
     let plain = block::open(envelope, block, MAX_BLOCK_SIZE)?;
     let level = (envelope.first() != Some(&RAW)).then_some(LEVEL);
@@ -157,7 +157,7 @@ pub fn rebuild(a: &Bytes, b: &Bytes, block: &Hash) -> Result<Bytes, FragmentErro
     Ok(envelope.into())
 }
 
-/// The block's verified slice for `range`, if the fragment holds those bytes.
+/// The block's bytes in `range` with their Merkle proof, if the fragment holds those bytes.
 pub fn slice_of(stored: &Bytes, range: &Range<usize>) -> Result<Option<Vec<u8>>, FragmentError> {
     if index_of(stored) == Some(PARITY) {
         return Ok(None);

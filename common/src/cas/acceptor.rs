@@ -107,16 +107,16 @@ impl Acceptor {
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
     ///
-    /// `row_stamp` is this replica's state of the row. `direct` is false if the row was copied from another replica. `condition_fails`
+    /// `row_stamp` is this replica's state of the row. `from_writer` is false if the row was copied from another replica. `condition_fails`
     /// is true if the row fails the proposer's condition.
     pub fn prepare(
         &mut self,
         ballot: Stamp,
         row_stamp: RowStamp,
-        direct: bool,
+        from_writer: bool,
         condition_fails: bool,
     ) -> Prepared {
-        let settled = direct || matches!(row_stamp, RowStamp::Absent { .. });
+        let settled = from_writer || matches!(row_stamp, RowStamp::Absent { .. });
         if condition_fails {
             return Prepared::Declined { settled };
         }
@@ -221,11 +221,11 @@ mod tests {
         assert_eq!(prepare(&mut acceptor, 4, NO_ROW), Prepared::Refused { above: at(5) });
         assert_eq!(acceptor.admits(at(4)), Err(at(5)));
         assert_eq!(acceptor.admits(at(6)), Ok(()));
-        let none = Lineage::default();
-        assert_eq!(acceptor.accept(at(4), NO_ROW, &none, NO_ROW), AcceptReply::Refused { above: at(5) });
-        assert_eq!(acceptor.accept(at(5), NO_ROW, &none, NO_ROW), AcceptReply::Accepted);
+        let empty_lineage = Lineage::default();
+        assert_eq!(acceptor.accept(at(4), NO_ROW, &empty_lineage, NO_ROW), AcceptReply::Refused { above: at(5) });
+        assert_eq!(acceptor.accept(at(5), NO_ROW, &empty_lineage, NO_ROW), AcceptReply::Accepted);
         let row = RowStamp::Row(at(5));
-        assert_eq!(acceptor.accept(at(5), NO_ROW, &none, row), AcceptReply::Accepted, "duplicate accept");
+        assert_eq!(acceptor.accept(at(5), NO_ROW, &empty_lineage, row), AcceptReply::Accepted, "duplicate accept");
         assert_eq!(prepare(&mut acceptor, 5, row), Prepared::Refused { above: at(5) });
         assert_eq!(prepare(&mut acceptor, 6, row), Prepared::Promised { settled: true });
         assert_eq!(prepare(&mut acceptor, 7, row), Prepared::Promised { settled: true });
@@ -244,16 +244,16 @@ mod tests {
     #[test]
     fn newer_row_or_floor_rejects_the_ballot() {
         let mut acceptor = Acceptor::default();
-        let (base, none) = (RowStamp::Row(at(3)), Lineage::default());
+        let (base, empty_lineage) = (RowStamp::Row(at(3)), Lineage::default());
         for row_stamp in [RowStamp::Row(at(4)), RowStamp::Row(at(9)), RowStamp::Absent { floor: at(8) }] {
-            let reply = acceptor.accept(at(7), base, &none, row_stamp);
+            let reply = acceptor.accept(at(7), base, &empty_lineage, row_stamp);
             assert_eq!(reply, AcceptReply::Refused { above: row_stamp.stamp() });
         }
         assert_eq!(acceptor, Acceptor::default());
         let refused = prepare(&mut acceptor, 7, RowStamp::Absent { floor: at(7) });
         assert_eq!(refused, Prepared::Refused { above: at(7) });
         let collected = RowStamp::Absent { floor: at(3) };
-        assert_eq!(acceptor.accept(at(7), collected, &none, base), AcceptReply::Accepted);
+        assert_eq!(acceptor.accept(at(7), collected, &empty_lineage, base), AcceptReply::Accepted);
     }
 
     #[test]

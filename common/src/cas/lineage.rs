@@ -82,24 +82,24 @@ impl Lineage {
 
     /// Determines the outcome of the unacknowledged write stamped `attempt`.
     ///
-    /// `now` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
-    /// still in flight. The result is final only once `now`, or a row built on it, is stored on a write quorum.
-    pub fn outcome_of(&self, attempt: Stamp, now: RowStamp) -> AttemptOutcome {
-        if now == RowStamp::Row(attempt) {
+    /// `current` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
+    /// still in flight. The result is final only once `current`, or a row built on it, is stored on a write quorum.
+    pub fn outcome_of(&self, attempt: Stamp, current: RowStamp) -> AttemptOutcome {
+        if current == RowStamp::Row(attempt) {
             return AttemptOutcome::TookEffect;
         }
-        if now.stamp() < attempt {
+        if current.stamp() < attempt {
             return AttemptOutcome::NoEffect;
         }
         // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
-        let (mut top, mut is_row) = (now.stamp(), matches!(now, RowStamp::Row(_)));
+        let (mut cursor, mut is_row) = (current.stamp(), matches!(current, RowStamp::Row(_)));
         let mut crossed_plain_write = false;
-        while top > attempt {
-            let step = self.latest_step_up_to(top);
+        while cursor > attempt {
+            let step = self.latest_step_up_to(cursor);
             // Past a plain write the chain is broken. The next lower step may be a dead end: accepted by a minority and overwritten
-            // before anyone read it. Finding the attempt from there proves nothing.
-            crossed_plain_write |= !(is_row && is_ballot(top));
-            if is_row && is_ballot(top) && step.is_none_or(|step| step.stamp != top) {
+            // before anyone read it. Reaching the attempt through such a step does not prove that the attempt took effect.
+            crossed_plain_write |= !(is_row && is_ballot(cursor));
+            if is_row && is_ballot(cursor) && step.is_none_or(|step| step.stamp != cursor) {
                 // This conditional write arrived as a copy of its row, without its step, so its base is unknown.
                 return AttemptOutcome::Unknown;
             }
@@ -110,7 +110,7 @@ impl Lineage {
                 // No acceptor records such a step, and following it might never terminate.
                 return AttemptOutcome::Unknown;
             }
-            (top, is_row) = match step.base {
+            (cursor, is_row) = match step.base {
                 RowStamp::Row(base) if base == attempt && crossed_plain_write => {
                     return AttemptOutcome::Unknown;
                 }
@@ -148,12 +148,12 @@ mod tests {
     fn attempt_took_effect_if_a_later_write_built_on_it() {
         let c = conditional;
         let chain = lineage(&[(c(9), c(7)), (c(7), c(5)), (c(5), plain(1))]);
-        let now = RowStamp::Row(c(9));
+        let current = RowStamp::Row(c(9));
         for attempt in [c(9), c(7), c(5), plain(1)] {
-            assert_eq!(chain.outcome_of(attempt, now), AttemptOutcome::TookEffect);
+            assert_eq!(chain.outcome_of(attempt, current), AttemptOutcome::TookEffect);
         }
         for attempt in [c(8), c(6), plain(2), c(10)] {
-            assert_eq!(chain.outcome_of(attempt, now), AttemptOutcome::NoEffect);
+            assert_eq!(chain.outcome_of(attempt, current), AttemptOutcome::NoEffect);
         }
     }
 

@@ -140,9 +140,9 @@ impl UnackedWrite {
         self.possible_holders.is_empty()
     }
 
-    /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the sets `now`, or of unknown sets in
+    /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the `current` sets, or of unknown sets in
     /// between.
-    fn may_have_reached_quorum(&self, now: &ReplicaSets) -> bool {
+    fn may_have_reached_quorum(&self, current: &ReplicaSets) -> bool {
         let reaches_quorum = |sets: &ReplicaSets| {
             let mut tracker = sets.tracker();
             for node in &self.possible_holders {
@@ -150,7 +150,7 @@ impl UnackedWrite {
             }
             tracker.state() == QuorumState::Reached
         };
-        reaches_quorum(&self.sets) || reaches_quorum(now) || now.version > self.sets.version.saturating_add(1)
+        reaches_quorum(&self.sets) || reaches_quorum(current) || current.version > self.sets.version.saturating_add(1)
     }
 }
 
@@ -170,7 +170,7 @@ pub struct Proposer<V> {
     unacked: Vec<UnackedWrite>,
     /// The idempotency token of the client's request, which another proposer may already have executed.
     token: Option<IdempotencyToken>,
-    /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
+    /// The next attempt only writes back the row on which the condition failed, so its ballot must not carry the token.
     rewrite_only: bool,
     /// See [`Proposer::allow_reapply`].
     may_reapply: bool,
@@ -178,7 +178,7 @@ pub struct Proposer<V> {
     unused: Vec<Stamp>,
     above: Stamp,
     ballot: Stamp,
-    /// Whether nodes may decline to promise. It becomes false once declined prepares have left an attempt undecided, or a new row has been sent.
+    /// Whether nodes may decline to promise. Cleared when a new row is sent, or when an attempt must be repeated to obtain promises.
     may_decline: bool,
     stage: Stage,
     sets: ReplicaSets,
@@ -293,7 +293,7 @@ impl<V: Stamped> Proposer<V> {
         self.row.as_ref()
     }
 
-    /// The base and the lineage to send with *accept*.
+    /// The base (the row state on which the condition was evaluated) and the lineage to send with *accept*.
     pub fn accept(&self) -> (RowStamp, &Lineage) {
         (self.row_stamp, &self.lineage)
     }
@@ -368,7 +368,7 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// Whether every node has replied or failed.
-    fn is_complete(&self) -> bool {
+    fn all_replied_or_failed(&self) -> bool {
         let answered = self.tracker.done().count() + self.tracker.failed().count();
         answered == self.tracker.nodes().count()
     }
@@ -426,9 +426,9 @@ impl<V: Stamped> Proposer<V> {
                 AttemptOutcome::TookEffect => return self.start_accept(Accept::Earlier(unacked.stamp)),
             }
         }
-        if unknown && !(self.may_reapply && self.is_complete()) {
+        if unknown && !(self.may_reapply && self.all_replied_or_failed()) {
             // A node that has not replied yet may hold the missing part of the lineage.
-            return if self.is_complete() { self.finish(End::Unknown) } else { Next::Wait };
+            return if self.all_replied_or_failed() { self.finish(End::Unknown) } else { Next::Wait };
         }
         self.stage = Stage::Evaluating { promised: true };
         Next::Evaluate
@@ -439,7 +439,7 @@ impl<V: Stamped> Proposer<V> {
         let token = self.token?;
         let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
         let is_other =
-            |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|t| t.stamp != *stamp);
+            |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|own| own.stamp != *stamp);
         let took_effect =
             |stamp: &Stamp| self.lineage.outcome_of(*stamp, self.row_stamp) == AttemptOutcome::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))

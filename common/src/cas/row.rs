@@ -111,7 +111,7 @@ pub enum Wanted {
     Something,
     /// A live object with this `ETag` (without quotes).
     Etag(String),
-    /// Never matches. Used for linearizable reads, which need promises only if the row turns out not to be settled.
+    /// Never matches. Used for linearizable reads, which need promises only if the row must be written back to a quorum.
     Never,
 }
 

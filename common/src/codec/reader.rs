@@ -29,7 +29,7 @@ struct Container {
     remaining: usize,
     depth: u8,
     /// The enclosing struct that is listed in `strict_types`, if any.
-    within: Option<&'static str>,
+    strict_ancestor: Option<&'static str>,
 }
 
 impl<'de> Reader<'de> {
@@ -51,7 +51,7 @@ impl<'de> Reader<'de> {
 
     /// Adds context to an error. After a failure, [`Self::container`] is still the container in which it occurred.
     fn explain(&self, error: Error) -> Error {
-        let Some(name) = self.container.within else { return error };
+        let Some(name) = self.container.strict_ancestor else { return error };
         Error::custom(format!("{name}: {error}; if a later release wrote it, upgrade this program"))
     }
 
@@ -65,7 +65,7 @@ impl<'de> Reader<'de> {
         if outer.depth == MAX_DEPTH {
             return Err(Error::DepthLimitExceeded);
         }
-        self.container = Container { remaining, depth: outer.depth + 1, within: outer.within };
+        self.container = Container { remaining, depth: outer.depth + 1, strict_ancestor: outer.strict_ancestor };
         Ok(outer)
     }
 
@@ -75,7 +75,7 @@ impl<'de> Reader<'de> {
         };
         let outer = self.enter(len)?;
         if self.strict_types.is_some_and(|strict_types| strict_types.contains(&name)) {
-            self.container.within = Some(name);
+            self.container.strict_ancestor = Some(name);
         }
         Ok(outer)
     }
@@ -87,14 +87,14 @@ impl<'de> Reader<'de> {
 
     /// A variant is its name, or a map from its name to its content.
     fn enter_variant(&mut self, enum_name: &str) -> Result<(&'de str, Container), Error> {
-        let (head, parts) = match self.head()? {
+        let (head, element_count) = match self.head()? {
             Head::Map(1) => (self.head()?, 1),
             head => (head, 0),
         };
         let Head::Name(name) = head else {
             return Err(Error::custom(format_args!("expected a variant of {enum_name}")));
         };
-        Ok((name, self.enter(parts)?))
+        Ok((name, self.enter(element_count)?))
     }
 
     /// Whether the current container has another element. If so, the caller must read it.
@@ -105,13 +105,13 @@ impl<'de> Reader<'de> {
     }
 
     /// Advances to a required element.
-    fn part(&mut self) -> Result<&mut Self, Error> {
+    fn required_element(&mut self) -> Result<&mut Self, Error> {
         if self.advance() { Ok(self) } else { Err(Error::custom("a variant or map key has no value")) }
     }
 
     fn leave(&mut self, outer: Container) -> Result<(), Error> {
-        let Container { remaining, within, .. } = self.container;
-        if remaining > 0 && (self.strict_types.is_none() || within.is_some()) {
+        let Container { remaining, strict_ancestor, .. } = self.container;
+        if remaining > 0 && (self.strict_types.is_none() || strict_ancestor.is_some()) {
             return Err(Error::custom(format_args!("{remaining} more fields than this release supports")));
         }
         for _ in 0..remaining {
@@ -123,7 +123,7 @@ impl<'de> Reader<'de> {
 
     fn array<V: Visitor<'de>>(&mut self, name: &'static str, visitor: V) -> Result<V::Value, Error> {
         let outer = self.enter_array(name)?;
-        let value = visitor.visit_seq(Parts(self))?;
+        let value = visitor.visit_seq(Elements(self))?;
         self.leave(outer)?;
         Ok(value)
     }
@@ -196,7 +196,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let outer = self.enter_map()?;
-        let value = visitor.visit_map(Parts(self))?;
+        let value = visitor.visit_map(Elements(self))?;
         self.leave(outer)?;
         Ok(value)
     }
@@ -208,7 +208,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let (name, outer) = self.enter_variant(enum_name)?;
-        let value = visitor.visit_enum(Variant(name, Parts(self)))?;
+        let value = visitor.visit_enum(Variant(name, Elements(self)))?;
         self.leave(outer)?;
         Ok(value)
     }
@@ -219,9 +219,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 }
 
 /// The remaining elements of the current container.
-struct Parts<'a, 'de>(&'a mut Reader<'de>);
+struct Elements<'a, 'de>(&'a mut Reader<'de>);
 
-impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
+impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -233,7 +233,7 @@ impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
     }
 }
 
-impl<'de> MapAccess<'de> for Parts<'_, 'de> {
+impl<'de> MapAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -241,7 +241,7 @@ impl<'de> MapAccess<'de> for Parts<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.0.part()?)
+        seed.deserialize(self.0.required_element()?)
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -249,7 +249,7 @@ impl<'de> MapAccess<'de> for Parts<'_, 'de> {
     }
 }
 
-impl<'de> VariantAccess<'de> for Parts<'_, 'de> {
+impl<'de> VariantAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
     fn unit_variant(mut self) -> Result<(), Error> {
@@ -257,23 +257,23 @@ impl<'de> VariantAccess<'de> for Parts<'_, 'de> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.0.part()?)
+        seed.deserialize(self.0.required_element()?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
-        self.0.part()?.array("a variant", visitor)
+        self.0.required_element()?.array("a variant", visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value, Error> {
-        self.0.part()?.array("a variant", visitor)
+        self.0.required_element()?.array("a variant", visitor)
     }
 }
 
-struct Variant<'a, 'de>(&'de str, Parts<'a, 'de>);
+struct Variant<'a, 'de>(&'de str, Elements<'a, 'de>);
 
 impl<'a, 'de> EnumAccess<'de> for Variant<'a, 'de> {
     type Error = Error;
-    type Variant = Parts<'a, 'de>;
+    type Variant = Elements<'a, 'de>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), Error> {
         Ok((seed.deserialize(BorrowedStrDeserializer::<Error>::new(self.0))?, self.1))
@@ -295,7 +295,7 @@ struct HeadVisitor {
 }
 
 impl HeadVisitor {
-    fn checked<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
+    fn checked_len<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
         len.filter(|len| *len <= self.max_count)
             .ok_or_else(|| E::custom("the declared length exceeds the input"))
     }
@@ -312,14 +312,14 @@ impl<'de> Visitor<'de> for HeadVisitor {
         Ok(Head::Name(name))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Head<'de>, A::Error> {
-        let len = self.checked(parts.size_hint())?;
-        while parts.next_element::<Unread>()?.is_some() {}
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Head<'de>, A::Error> {
+        let len = self.checked_len(elements.size_hint())?;
+        while elements.next_element::<Unread>()?.is_some() {}
         Ok(Head::Array(len))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Head<'de>, A::Error> {
-        let len = self.checked(entries.size_hint())?;
+        let len = self.checked_len(entries.size_hint())?;
         while entries.next_key::<Unread>()?.is_some() {}
         Ok(Head::Map(len))
     }

@@ -1,6 +1,6 @@
 //! Configuration from environment variables.
 //!
-//! Every key has one: `s3_api.api_bind_addr` is `HAYLOFT_S3_API_API_BIND_ADDR`. A variable overrides the file. Values have no
+//! Every key has a variable: `s3_api.api_bind_addr` is `HAYLOFT_S3_API_API_BIND_ADDR`. A variable overrides the file. Values have no
 //! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
 //! own rules: see [`secret`](super::secret).
 
@@ -104,7 +104,7 @@ impl Variables {
         origin: &Origin<'_>,
     ) -> Result<T, Error> {
         let mut choices = vec![0; self.0.len()];
-        let mut first: Vec<Option<Error>> = self.0.iter().map(|_| None).collect();
+        let mut first_errors: Vec<Option<Error>> = self.0.iter().map(|_| None).collect();
         loop {
             let table = self.apply_to(file, origin, &|i| choices[i]);
             let error = match T::deserialize(Deserializer::from(table)) {
@@ -115,9 +115,9 @@ impl Variables {
                 return Err(error);
             };
             choices[i] += 1;
-            let first = first[i].get_or_insert(error);
+            let first_error = first_errors[i].get_or_insert(error);
             if choices[i] == interpretations(&self.0[i].text).len() {
-                return Err(first.clone());
+                return Err(first_error.clone());
             }
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
         }
     };
     let (config, keys): (T, _) = parse_with_keys(&text, env).map_err(fail)?;
-    let allowed = config.allow_world_readable() || env_allows(env);
+    let allowed = config.allow_world_readable() || env_allows_world_readable(env);
     if config.holds_secret() && !allowed {
         secret::check_mode(path)
             .map_err(|error| fail(vec![Problem { line: None, text: error.to_string() }]))?;
@@ -54,7 +54,7 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
     Ok((config, keys))
 }
 
-pub(super) fn env_allows(env: EnvVars<'_>) -> bool {
+pub(super) fn env_allows_world_readable(env: EnvVars<'_>) -> bool {
     env("HAYLOFT_ALLOW_WORLD_READABLE_SECRETS").is_some_and(|value| value == "true" || value == "1")
 }
 
@@ -68,10 +68,10 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
     let known = T::known_keys();
     let variables = Variables::read(&known, env);
     let origin = Origin::new(text, &variables);
-    let syntax = |error: toml::de::Error| {
+    let toml_problems = |error: toml::de::Error| {
         vec![origin.problem(error.span().map(|span| span.start), error.message().trim().to_owned())]
     };
-    let file = DeTable::parse(text).map_err(syntax)?;
+    let file = DeTable::parse(text).map_err(toml_problems)?;
     let table = variables.apply_to(&file, &origin, &|_| 0);
     let mut problems = Vec::new();
     keys::report_unknown(table.get_ref(), &known, &origin, "", &mut problems);
@@ -79,8 +79,8 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
         problems.sort_by_key(|problem| problem.line);
         return Err(problems);
     }
-    let mut config: T = variables.deserialize(&file, &origin).map_err(syntax)?;
-    let allow_world_readable = config.allow_world_readable() || env_allows(env);
+    let mut config: T = variables.deserialize(&file, &origin).map_err(toml_problems)?;
+    let allow_world_readable = config.allow_world_readable() || env_allows_world_readable(env);
     let mut check =
         Check { origin: &origin, table: &table, env, allow_world_readable, problems, listeners: Vec::new() };
     config.validate_and_resolve(&mut check);
@@ -92,7 +92,7 @@ pub(super) fn process_env(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Reads a file of settings that may be missing, in which case all have their defaults.
+/// Reads an optional settings file. Returns the defaults if the file is missing.
 pub(super) fn read_optional<T: Default>(
     path: &Path,
     parse: fn(&str) -> Result<T, Problem>,

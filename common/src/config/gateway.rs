@@ -68,7 +68,7 @@ pub struct GatewayConfig {
     trusted_proxies: Vec<String>,
     /// A file that gets one JSON line for each request, or `-` for standard output. None: no access log.
     pub access_log: Option<PathBuf>,
-    /// A path at which a copy of the recovery key may exist. The cluster status warns while it does.
+    /// Where a copy of the recovery key may have been left on this machine. The cluster status shows a warning while this file exists.
     pub recovery_key_file: Option<PathBuf>,
     #[serde(default)]
     pub s3_api: S3ApiConfig,

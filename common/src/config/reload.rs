@@ -42,39 +42,39 @@ impl<T: File> Loaded<T> {
         env: &Env,
         log: impl Fn(&LogConfig) -> Result<(), E> + Send + Sync + 'static,
     ) -> watch::Receiver<Arc<T>> {
-        let (sender, newest) = watch::channel(Arc::new(self.config));
+        let (sender, receiver) = watch::channel(Arc::new(self.config));
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => hangups,
             Err(error) => {
                 tracing::warn!(%error, "cannot install the SIGHUP handler; configuration changes need a restart");
-                return newest;
+                return receiver;
             }
         };
         let (path, mut keys) = (self.path, self.keys);
         env.spawn("configuration", async move {
             while hangups.recv().await.is_some() {
-                let read = match Self::read(&path) {
-                    Ok(read) => read,
+                let reloaded = match Self::read(&path) {
+                    Ok(reloaded) => reloaded,
                     Err(error) => {
                         tracing::error!(%error, "cannot reload the configuration; keeping the current one");
                         continue;
                     }
                 };
-                for key in keys_needing_restart(&keys, &read.keys, T::RELOADABLE) {
+                for key in keys_needing_restart(&keys, &reloaded.keys, T::RELOADABLE) {
                     tracing::warn!(
                         key,
                         "this configuration key has changed and needs a restart to take effect"
                     );
                 }
-                keys = read.keys;
-                if let Err(error) = log(read.config.log()) {
+                keys = reloaded.keys;
+                if let Err(error) = log(reloaded.config.log()) {
                     tracing::error!(%error, "cannot change the log level; keeping the current one");
                 }
-                sender.send_replace(Arc::new(read.config));
+                sender.send_replace(Arc::new(reloaded.config));
                 tracing::info!(path = %path.display(), "configuration reloaded");
             }
         });
-        newest
+        receiver
     }
 }
 

@@ -75,12 +75,12 @@ impl RpcSecret {
         std::iter::once(&self.own).chain(other)
     }
 
-    /// Returns the next of the three rotation steps, and its number. Each step must reach all machines before the next begins. `fresh` is the new
-    /// secret, used by the first step.
+    /// Advances the rotation, and returns the new state and the step number: 1 also accepts `new_secret`, 2 authenticates with the new secret,
+    /// and 3 drops the old secret. Each step must reach all machines before the next begins.
     #[must_use]
-    pub fn step(&self, fresh: [u8; 32]) -> (Self, u8) {
+    pub fn step(&self, new_secret: [u8; 32]) -> (Self, u8) {
         let (own, other, step) = match self.other {
-            None => (self.own, Some(Secondary::Next(fresh)), 1),
+            None => (self.own, Some(Secondary::Next(new_secret)), 1),
             Some(Secondary::Next(next)) => (next, Some(Secondary::Old(self.own)), 2),
             Some(Secondary::Old(_)) => (self.own, None, 3),
         };

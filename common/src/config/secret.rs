@@ -153,19 +153,19 @@ mod tests {
         let from_env_file = file(dir.path(), "b", "in-env-file", 0o640);
         let inline = Secret::new("inline");
         let mut source = Source { key: "k", env: "E", inline: None, file: None };
-        let none = |_: &str| None;
-        assert_eq!(source.resolve(&none, false).unwrap(), None);
+        let empty_env = |_: &str| None;
+        assert_eq!(source.resolve(&empty_env, false).unwrap(), None);
         source.file = Some(&from_file);
-        assert_eq!(source.resolve(&none, false).unwrap().as_deref(), Some("in-file"));
+        assert_eq!(source.resolve(&empty_env, false).unwrap().as_deref(), Some("in-file"));
         let env_file = |name: &str| (name == "E_FILE").then(|| from_env_file.display().to_string());
         assert_eq!(source.resolve(&env_file, false).unwrap().as_deref(), Some("in-env-file"));
         let (empty, source_of) =
             (Secret::new(" "), |inline| Source { key: "k", env: "E", inline, file: None });
-        assert_eq!(source_of(Some(&empty)).resolve(&none, false).unwrap(), None, "blank means unset");
+        assert_eq!(source_of(Some(&empty)).resolve(&empty_env, false).unwrap(), None, "blank means unset");
         let env = |name: &str| (name == "E").then(|| "in-env".to_owned());
         assert_eq!(source.resolve(&env, false).unwrap().as_deref(), Some("in-env"));
         source.inline = Some(&inline);
-        let error = source.resolve(&none, false).unwrap_err();
+        let error = source.resolve(&empty_env, false).unwrap_err();
         assert_eq!(error.to_string(), "`k` and `k_file` are both set: remove one");
     }
 

@@ -16,9 +16,9 @@ pub struct UnitError {
     what: &'static str,
 }
 
-const SIZE: &str = "a size: use a number of bytes, or a number and one of K M G T P (powers of 1000) or \
+const EXPECTED_SIZE: &str = "a size: use a number of bytes, or a number and one of K M G T P (powers of 1000) or \
                     KiB MiB GiB TiB PiB (powers of 1024), such as \"10GiB\"";
-const DURATION: &str = "a duration: use a number and one of ms s m h d w, such as \"30s\"";
+const EXPECTED_DURATION: &str = "a duration: use a number and one of ms s m h d w, such as \"30s\"";
 const UNAMBIGUOUS_DURATION: &str =
     "a valid duration: `M` is ambiguous. Write `m` for minutes, or days for months, such as \"30d\"";
 
@@ -117,7 +117,7 @@ fn parse_units(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 
 /// Parses a size into bytes.
 pub fn parse_size(text: &str) -> Result<u64, UnitError> {
-    parse_units(text, &SIZE_UNITS).ok_or_else(|| UnitError { text: text.into(), what: SIZE })
+    parse_units(text, &SIZE_UNITS).ok_or_else(|| UnitError { text: text.into(), what: EXPECTED_SIZE })
 }
 
 /// Parses a duration, to the millisecond. `M` is minutes, which existing configurations and scripts rely on.
@@ -137,7 +137,7 @@ fn duration_in(text: &str, default_unit: TimeUnit) -> Result<Duration, UnitError
     parse_units(text, &[("", default_unit.millis())])
         .or_else(|| sum_of_terms(text.trim()))
         .map(Duration::from_millis)
-        .ok_or_else(|| UnitError { text: text.into(), what: DURATION })
+        .ok_or_else(|| UnitError { text: text.into(), what: EXPECTED_DURATION })
 }
 
 /// Parses one or more terms with units, such as `1h30m`, and returns their sum in milliseconds.
@@ -189,7 +189,7 @@ pub fn format_duration(duration: Duration) -> String {
     format_units(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &UNITS)
 }
 
-/// A human-readable size, rounded to three digits with a decimal unit ("10.7 GB").
+/// A human-readable size, rounded to one decimal place, in SI units ("10.7 GB").
 pub fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let mut value = bytes as f64;
@@ -214,9 +214,9 @@ pub fn human_duration(duration: Duration) -> String {
 }
 
 /// A serde visitor that accepts a string with a unit, or a bare number.
-struct Units(fn(&str) -> Result<u64, UnitError>, &'static str);
+struct UnitVisitor(fn(&str) -> Result<u64, UnitError>, &'static str);
 
-impl de::Visitor<'_> for Units {
+impl de::Visitor<'_> for UnitVisitor {
     type Value = u64;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -242,7 +242,7 @@ fn millis(text: &str) -> Result<u64, UnitError> {
 
 /// For serde: a size in bytes.
 pub fn de_size<'de, D: Deserializer<'de>>(d: D) -> Result<u64, D::Error> {
-    d.deserialize_any(Units(parse_size, SIZE))
+    d.deserialize_any(UnitVisitor(parse_size, EXPECTED_SIZE))
 }
 
 /// For serde: a size in bytes that must fit in memory.
@@ -253,7 +253,7 @@ pub fn de_usize<'de, D: Deserializer<'de>>(d: D) -> Result<usize, D::Error> {
 
 /// For serde: a duration.
 pub fn de_duration<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
-    d.deserialize_any(Units(millis, DURATION)).map(Duration::from_millis)
+    d.deserialize_any(UnitVisitor(millis, EXPECTED_DURATION)).map(Duration::from_millis)
 }
 
 /// For serde: an optional size in bytes. TOML has no null, so a key that is present has a value.

@@ -151,12 +151,12 @@ fn data_directories_are_checked() {
 
 #[test]
 fn data_dir_takes_a_list_of_paths() {
-    let with = |dirs: &str| storage(&format!("metadata_dir = '/m'\ndata_dir = {dirs}\n"));
-    assert_eq!(with("['/a', '/b']").unwrap().data_dir, [DataDir::new("/a"), DataDir::new("/b")]);
-    let dirs = with("['/a', { path = '/b', preallocate = 'never' }]").unwrap().data_dir;
+    let with_dirs = |dirs: &str| storage(&format!("metadata_dir = '/m'\ndata_dir = {dirs}\n"));
+    assert_eq!(with_dirs("['/a', '/b']").unwrap().data_dir, [DataDir::new("/a"), DataDir::new("/b")]);
+    let dirs = with_dirs("['/a', { path = '/b', preallocate = 'never' }]").unwrap().data_dir;
     assert_eq!((dirs[0].preallocate, dirs[1].preallocate), (None, Some(Preallocate::Never)));
-    assert!(single_problem(with("['/a', 5]")).contains("expected a path, or a table"));
-    assert!(single_problem(with("['/a', '/a/']")).contains("listed twice"));
+    assert!(single_problem(with_dirs("['/a', 5]")).contains("expected a path, or a table"));
+    assert!(single_problem(with_dirs("['/a', '/a/']")).contains("listed twice"));
 }
 
 #[test]
@@ -209,12 +209,12 @@ fn two_listeners_cannot_share_an_address() {
 
 #[test]
 fn a_missing_or_malformed_secret_is_refused() {
-    let none = |_: &str| None;
-    assert!(single_problem(parse::<StorageConfig>(&minimal_storage(), &none)).contains("no secret is set"));
+    let empty_env = |_: &str| None;
+    assert!(single_problem(parse::<StorageConfig>(&minimal_storage(), &empty_env)).contains("no secret is set"));
     let text = minimal_storage() + "rpc_secret = 'abc'\n";
-    assert!(single_problem(parse::<StorageConfig>(&text, &none)).contains("64 hexadecimal digits"));
+    assert!(single_problem(parse::<StorageConfig>(&text, &empty_env)).contains("64 hexadecimal digits"));
     let text = format!("{}rpc_secret = '{SECRET}'\n", minimal_storage());
-    let config = parse::<StorageConfig>(&text, &none).unwrap();
+    let config = parse::<StorageConfig>(&text, &empty_env).unwrap();
     assert_eq!(config.rpc_secret(), Some(&RpcSecret::new([0xab; 32])));
     assert!(!format!("{config:?}").contains("abab"), "{config:?}");
 }
@@ -226,13 +226,13 @@ fn a_file_with_a_secret_in_it_must_be_private() {
     let text = format!("{}rpc_secret = '{SECRET}'\n[admin]\nadmin_token = 'letmein'\n", minimal_gateway());
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let none = |_: &str| None;
-    let error = load::<GatewayConfig>(&path, &none).unwrap_err().to_string();
+    let empty_env = |_: &str| None;
+    let error = load::<GatewayConfig>(&path, &empty_env).unwrap_err().to_string();
     assert!(error.contains("chmod 600"), "{error}");
     let allow = |name: &str| (name == "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS").then(|| "true".to_owned());
     assert!(load::<GatewayConfig>(&path, &allow).is_ok());
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let config = load::<GatewayConfig>(&path, &none).unwrap();
+    let config = load::<GatewayConfig>(&path, &empty_env).unwrap();
     assert!(config.admin.admin_token().unwrap().matches("letmein"));
     assert!(!format!("{config:?}").contains("letmein"));
 }

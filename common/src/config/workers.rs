@@ -61,7 +61,7 @@ pub struct WorkerSettings {
     /// The interval between automatic metadata snapshots; `None` disables them. The last two are kept.
     #[serde(deserialize_with = "de_option_duration")]
     pub snapshot_interval: Option<Duration>,
-    /// Copied from the top-level key `recovery_points`. Setup writes the key there, so that scripts can still append a `[workers]` section.
+    /// Copied from the top-level key `recovery_points`. It is top-level because scripts append `[workers]`, and TOML forbids repeating a table.
     #[serde(skip)]
     pub recovery_points: Option<bool>,
     /// The interval between daily recovery points.

@@ -106,7 +106,7 @@ impl BlockKey {
         self.stored_len as usize
     }
 
-    /// Whether the key must first be unmasked with a [`super::CustomerKey`].
+    /// Whether this key is itself encrypted (masked) with an SSE-C key, a [`super::CustomerKey`].
     pub fn is_masked(&self) -> bool {
         self.flags & MASKED != 0
     }

@@ -48,7 +48,7 @@ impl GenerationKeys {
 pub struct Keys {
     state: KeyState,
     generations: BTreeMap<Generation, GenerationKeys>,
-    planted: PlantedBugs,
+    injected_bugs: PlantedBugs,
 }
 
 impl Keys {
@@ -60,16 +60,16 @@ impl Keys {
             .map(|ring| (ring.generation(), GenerationKeys::of(&ring)))
             .collect();
         let state = KeyState { newest: ring.generation(), oldest };
-        Self { state, generations, planted: PlantedBugs::default() }
+        Self { state, generations, injected_bugs: PlantedBugs::default() }
     }
 
     #[must_use]
-    pub fn with_bugs(self, planted: PlantedBugs) -> Self {
-        Self { planted, ..self }
+    pub fn with_bugs(self, injected_bugs: PlantedBugs) -> Self {
+        Self { injected_bugs, ..self }
     }
 
     pub fn has_bug(&self, bug: PlantedBug) -> bool {
-        self.planted.has(bug)
+        self.injected_bugs.has(bug)
     }
 
     pub fn state(&self) -> KeyState {
@@ -99,7 +99,7 @@ impl Keys {
 
     /// Decrypts and authenticates the bytes of a [`Sealed`].
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Rejection> {
-        let keys = self.of(Sealed::generation_in(sealed))?;
+        let keys = self.keys_for(Sealed::generation_in(sealed))?;
         let rest = sealed.get(size_of::<Generation>()..).and_then(<[u8]>::split_first_chunk::<NONCE_LEN>);
         let (nonce, ciphertext) = rest.ok_or(Rejection::Altered)?;
         let mut value = ciphertext.to_vec();
@@ -118,7 +118,7 @@ impl Keys {
     pub fn verify(&self, message: &[u8], tag: Option<Tag>) -> Result<(), Rejection> {
         let generation = Tag::generation_of(tag);
         let Some(tag) = tag else { return self.accept_plaintext() };
-        let expected = Tag::new(generation, &blake3::keyed_hash(&self.of(generation)?.tag_key, message));
+        let expected = Tag::new(generation, &blake3::keyed_hash(&self.keys_for(generation)?.tag_key, message));
         verify_slices_are_equal(expected.as_bytes(), tag.as_bytes()).map_err(|_| Rejection::Altered)
     }
 
@@ -132,7 +132,7 @@ impl Keys {
         }
     }
 
-    fn of(&self, generation: Generation) -> Result<&GenerationKeys, Rejection> {
+    fn keys_for(&self, generation: Generation) -> Result<&GenerationKeys, Rejection> {
         self.generations.get(&generation).ok_or(match generation {
             PLAINTEXT => Rejection::Altered,
             _ if generation > self.state.newest => Rejection::UnknownGeneration(generation),

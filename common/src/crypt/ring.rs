@@ -65,7 +65,7 @@ impl Ring {
         &self.secret
     }
 
-    /// A public value that identifies the secret.
+    /// The key check value: a public hash that identifies the secret.
     pub fn check(&self) -> Hash {
         Hash(self.derive("hayloft key check"))
     }

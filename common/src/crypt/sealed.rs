@@ -35,7 +35,7 @@ impl Sealed {
     }
 }
 
-/// Authenticates a value that stays readable: generation and MAC.
+/// The authentication tag of an unencrypted value: key generation and MAC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Tag(ByteArray<{ GENERATION_LEN + MAC_LEN }>);

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 
 const CIPHERS: [BlockCipher; 2] = [BlockCipher::Aes256Gcm, BlockCipher::ChaCha20Poly1305];
 const SECRET: [u8; 32] = [3; 32];
-/// The plain and the stored bytes of a full segment.
+/// The size of a full segment, before and after encryption.
 const SEGMENT: usize = 4080;
-const STORED: usize = 4096;
+const STORED_SEGMENT: usize = 4096;
 const CONTEXT: &[u8] = b"context";
 const VALUE: &[u8] = b"a value that is stored";
 
@@ -45,7 +45,7 @@ fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
 
 #[test]
 fn blocks_of_every_size_near_a_segment_boundary_read_back() {
-    let sizes = [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, STORED, 2 * SEGMENT, 2 * SEGMENT + 1, 1 << 20];
+    let sizes = [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, STORED_SEGMENT, 2 * SEGMENT, 2 * SEGMENT + 1, 1 << 20];
     for cipher in CIPHERS {
         for len in sizes {
             let plain = random_bytes(len);
@@ -74,7 +74,7 @@ fn a_range_reads_back_from_a_verified_slice_of_its_segments() {
             for range in ranges.filter(|range| range.start < range.end && range.end <= len) {
                 let wanted = key.stored_range(&range).unwrap();
                 let segments = (range.end - 1) / SEGMENT - range.start / SEGMENT + 1;
-                assert_eq!(wanted.len().div_ceil(STORED), segments, "{len} {range:?}");
+                assert_eq!(wanted.len().div_ceil(STORED_SEGMENT), segments, "{len} {range:?}");
                 let fetched = match slice::cut(&stored, &wanted) {
                     Some(cut) => slice::verify(&cut, &Hash::of(&stored), stored.len(), &wanted).unwrap(),
                     None => stored[wanted].to_vec(),
@@ -104,17 +104,17 @@ fn a_truncated_or_extended_block_is_rejected() {
     let plain = random_bytes(3 * SEGMENT);
     for cipher in CIPHERS {
         let (key, stored) = encrypt(cipher, &plain, None);
-        for end in [0, 15, 16, STORED, 2 * STORED, 3 * STORED - 1] {
+        for end in [0, 15, 16, STORED_SEGMENT, 2 * STORED_SEGMENT, 3 * STORED_SEGMENT - 1] {
             assert_eq!(key.decrypt(&stored[..end], plain.len()), Err(Undecryptable), "{end}");
             assert_eq!(key.decrypt_range(&stored[..end], &(0..plain.len())), Err(Undecryptable), "{end}");
         }
         assert_eq!(
-            key.decrypt(&[&stored[..], &stored[..STORED]].concat()[..], plain.len()),
+            key.decrypt(&[&stored[..], &stored[..STORED_SEGMENT]].concat()[..], plain.len()),
             Err(Undecryptable)
         );
         // Even if the length in the key is changed to match, the new last segment lacks the last-segment flag.
         let (shorter, _) = encrypt(cipher, &plain[..2 * SEGMENT], None);
-        assert_eq!(shorter.decrypt(&stored[..2 * STORED], 2 * SEGMENT), Err(Undecryptable));
+        assert_eq!(shorter.decrypt(&stored[..2 * STORED_SEGMENT], 2 * SEGMENT), Err(Undecryptable));
     }
 }
 
@@ -123,13 +123,13 @@ fn reordered_repeated_or_altered_segments_are_rejected() {
     let plain = random_bytes(3 * SEGMENT);
     for cipher in CIPHERS {
         let (key, stored) = encrypt(cipher, &plain, None);
-        let segments: Vec<&[u8]> = stored.chunks(STORED).collect();
+        let segments: Vec<&[u8]> = stored.chunks(STORED_SEGMENT).collect();
         for order in [[1, 0, 2], [0, 2, 1], [0, 0, 2], [0, 1, 1]] {
             let moved = order.map(|number: usize| segments[number]).concat();
             assert_eq!(key.decrypt(&moved[..], plain.len()), Err(Undecryptable), "{order:?}");
         }
         assert_eq!(key.decrypt_range(segments[1], &(0..1)), Err(Undecryptable));
-        for at in [0, SEGMENT - 1, SEGMENT, STORED - 1, STORED, 3 * STORED - 1] {
+        for at in [0, SEGMENT - 1, SEGMENT, STORED_SEGMENT - 1, STORED_SEGMENT, 3 * STORED_SEGMENT - 1] {
             assert_eq!(key.decrypt(&flipped(&stored, at)[..], plain.len()), Err(Undecryptable), "{at}");
         }
     }
@@ -148,14 +148,14 @@ fn a_block_opens_only_with_its_own_secret_and_cipher() {
 #[test]
 fn a_masked_key_needs_its_customer_key_and_its_block() {
     let (key, stored) = encrypt(BlockCipher::Aes256Gcm, VALUE, None);
-    let (customer, name) = (CustomerKey::new([5; 32]), Hash::of(&stored));
-    let masked = customer.mask(&name, key);
+    let (customer, block_hash) = (CustomerKey::new([5; 32]), Hash::of(&stored));
+    let masked = customer.mask(&block_hash, key);
     assert!(masked.is_masked() && !key.is_masked());
-    assert_eq!([customer.mask(&name, masked), customer.unmask(&name, key)], [masked, key]);
-    assert_eq!(customer.unmask(&name, masked), key);
+    assert_eq!([customer.mask(&block_hash, masked), customer.unmask(&block_hash, key)], [masked, key]);
+    assert_eq!(customer.unmask(&block_hash, masked), key);
     let other_customer = CustomerKey::new([6; 32]);
     for wrong_key in
-        [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
+        [masked, other_customer.unmask(&block_hash, masked), customer.unmask(&Hash::of(b"other"), masked)]
     {
         assert_eq!(wrong_key.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }

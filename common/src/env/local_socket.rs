@@ -13,7 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 /// The socket buffer size in each direction, which the kernel caps at `net.core.wmem_max`. With the default of 208 KiB, the receiver of
 /// a block would be woken more often.
 const BUFFER: usize = 1 << 20;
-/// Connections that wait to be accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
 
 /// A leading `\0` makes the name abstract: it has no file, and disappears with its process.

@@ -12,7 +12,7 @@ pub struct RealNet;
 /// The accept backlog. The kernel may cap it (`net.core.somaxconn`).
 const BACKLOG: i32 = 4096;
 
-struct TcpListen(tokio::net::TcpListener, String);
+struct RealListener(tokio::net::TcpListener, String);
 
 /// Logs TCP tuning advice for high-latency links, once at daemon startup.
 pub fn advise_on_tcp(net: &dyn Net) {
@@ -40,7 +40,7 @@ impl Net for RealNet {
         // Call `listen` again to enlarge the backlog. When it is full, clients wait a second before they retry.
         socket2::SockRef::from(&listener).listen(BACKLOG)?;
         let local = listener.local_addr()?.to_string();
-        Ok(Box::new(TcpListen(listener, local)))
+        Ok(Box::new(RealListener(listener, local)))
     }
 
     #[cfg(target_os = "linux")]
@@ -61,7 +61,7 @@ impl Net for RealNet {
 }
 
 #[async_trait]
-impl Listener for TcpListen {
+impl Listener for RealListener {
     async fn accept(&self) -> io::Result<Accepted> {
         let (stream, peer) = self.0.accept().await?;
         let (stream, socket) = open(stream)?;

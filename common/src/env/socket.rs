@@ -29,7 +29,7 @@ pub struct Socket(Weak<Mutex<TcpStream>>);
 
 impl Socket {
     /// Tunes a connection that carries blocks. BBR keeps its bandwidth estimate while idle, whereas other algorithms restart from
-    /// ten segments. Its pacing would delay small requests after an idle period, so other connections do not use it.
+    /// a window of ten segments. Other connections do not use BBR, because its pacing would delay small requests after an idle period.
     pub fn tune_for_bulk(&self) {
         self.set("BBR congestion control", |socket| socket.set_tcp_congestion(b"bbr"));
         self.set("the limit of unsent bytes", |socket| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));

@@ -1,7 +1,7 @@
 //! The causal context of an item, and its encoding as a causality token.
 //!
-//! Encoding: base64url without padding of 8 bytes of checksum (all following 8-byte words, XORed) and pairs of writer and time, 8 bytes each,
-//! big-endian, in ascending order of writers. Clients must treat it as opaque.
+//! A token is a sequence of big-endian 8-byte words in unpadded base64url. The first word is a checksum: the XOR of all the others.
+//! The rest are (writer, time) pairs, sorted by writer. Clients must treat the token as opaque.
 
 use super::{MAX_TIME, WriterId};
 use crate::limits::MAX_K2V_WRITERS;

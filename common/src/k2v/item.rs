@@ -23,7 +23,7 @@ pub struct WriterState {
 }
 
 impl WriterState {
-    /// The latest time known of the writer.
+    /// The time of this writer's latest known write.
     pub fn latest(&self) -> u64 {
         self.values.last().map_or(self.up_to, |(time, _)| *time)
     }
@@ -84,7 +84,7 @@ impl Item {
         self.writers.iter().map(|(writer, state)| (*writer, state.latest())).collect()
     }
 
-    /// The latest time known of a writer; 0 if none.
+    /// The time of the latest known write by `writer`; 0 if none.
     pub fn latest(&self, writer: WriterId) -> u64 {
         self.writers.get(&writer).map_or(0, WriterState::latest)
     }
@@ -127,7 +127,7 @@ impl Item {
         self.dots().any(|(writer, time, _)| time > seen.get(writer))
     }
 
-    /// Merges another replica's state of the same key. Associative, commutative, idempotent (as long as no writer is forgotten).
+    /// Merges another replica's state of the same key. Associative, commutative, idempotent (as long as no writer is evicted).
     pub fn merge(&mut self, other: &Self) {
         for (writer, state) in &other.writers {
             self.writers.entry(*writer).or_default().merge(state);

@@ -6,7 +6,7 @@
 //! A poller can query any read quorum without missing an acknowledged write. At least one node of the quorum has the write in its log,
 //! and returns it unless the marker shows that it was already delivered.
 //!
-//! To avoid duplicates, the marker also lists recent items that were delivered before they reached all its logs. These entries may be
+//! To avoid duplicates, the marker also lists recent items that were delivered before they reached all tracked logs. These entries may be
 //! dropped at any time, which only causes a repeated delivery.
 //!
 //! Encoding: base64url without padding of a checksum (8 bytes of blake3) and a zstd frame of the encoded marker.
@@ -61,12 +61,12 @@ pub enum MarkerError {
     Expired,
 }
 
-const CHECKSUM: usize = 8;
+const CHECKSUM_LEN: usize = 8;
 
 impl Marker {
-    /// An empty marker for a range of the partition key whose placement hash is `place`.
-    pub fn new(place: Hash, range: KeyRange) -> Self {
-        Self { place: place.top64(), range, logs: BTreeMap::new(), seen: Vec::new() }
+    /// An empty marker for a range of the partition key that hashes to `placement_hash`.
+    pub fn new(placement_hash: Hash, range: KeyRange) -> Self {
+        Self { place: placement_hash.top64(), range, logs: BTreeMap::new(), seen: Vec::new() }
     }
 
     /// The approximate memory usage, in bytes.
@@ -76,8 +76,8 @@ impl Marker {
     }
 
     /// Checks that the marker belongs to this partition key and covers `range`.
-    pub fn check(&self, place: Hash, range: &KeyRange) -> Result<(), MarkerError> {
-        let fits = self.place == place.top64() && self.range.includes(range);
+    pub fn check(&self, placement_hash: Hash, range: &KeyRange) -> Result<(), MarkerError> {
+        let fits = self.place == placement_hash.top64() && self.range.includes(range);
         if fits { Ok(()) } else { Err(MarkerError::OtherRange) }
     }
 
@@ -115,8 +115,8 @@ impl Marker {
             return Err(MarkerError::Damaged);
         }
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| MarkerError::Damaged)?;
-        let (sum, packed) = bytes.split_first_chunk::<CHECKSUM>().ok_or(MarkerError::Damaged)?;
-        if Hash::of(packed).0[..CHECKSUM] != *sum {
+        let (sum, packed) = bytes.split_first_chunk::<CHECKSUM_LEN>().ok_or(MarkerError::Damaged)?;
+        if Hash::of(packed).0[..CHECKSUM_LEN] != *sum {
             return Err(MarkerError::Damaged);
         }
         let max_size = MAX_MARKER_SEEN * (MAX_K2V_KEY + 64) + (64 << 10);
@@ -133,7 +133,7 @@ fn pack(marker: &Marker) -> Vec<u8> {
     let plain = codec::encode(marker);
     #[expect(clippy::expect_used, reason = "compressing memory into memory cannot fail")]
     let packed = zstd::bulk::compress(&plain, 3).expect("zstd accepts any input");
-    let mut out = Hash::of(&packed).0[..CHECKSUM].to_vec();
+    let mut out = Hash::of(&packed).0[..CHECKSUM_LEN].to_vec();
     out.extend_from_slice(&packed);
     out
 }

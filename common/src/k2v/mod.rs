@@ -41,5 +41,5 @@ impl fmt::Debug for WriterId {
     }
 }
 
-/// The largest time of a dot, and in a token. Clock readings are capped at half of it.
+/// The largest time allowed in a dot or a causality token. Clock readings are capped at half of this value.
 pub const MAX_TIME: u64 = u64::MAX / 4;

@@ -290,10 +290,10 @@ fn markers_round_trip_and_reject_other_ranges_and_corruption() {
         // The last character has padding bits, which the decoder requires to be 0.
         assert_eq!(Marker::from_text(&damaged), Err(MarkerError::Damaged), "at {at}");
     }
-    let place = crate::hash::Hash::of(b"pk");
+    let placement_hash = crate::hash::Hash::of(b"pk");
     let range = |prefix, end| KeyRange::new(Some(prefix), None, end, false).unwrap();
-    assert_eq!(marker.check(place, &range("ab", Some("abc"))), Ok(()));
-    assert_eq!(marker.check(place, &range("", None)), Err(MarkerError::OtherRange));
+    assert_eq!(marker.check(placement_hash, &range("ab", Some("abc"))), Ok(()));
+    assert_eq!(marker.check(placement_hash, &range("", None)), Err(MarkerError::OtherRange));
     assert_eq!(marker.check(crate::hash::Hash::of(b"x"), &range("ab", None)), Err(MarkerError::OtherRange));
 }
 

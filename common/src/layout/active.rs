@@ -55,8 +55,8 @@ pub struct ActiveLayout {
     pub queued: Vec<Layout>,
     /// Nodes that the operator gave up waiting for in the change under way; empty when stable.
     pub skipped: BTreeSet<NodeId>,
-    /// For each partition, the version in which its replica set last changed. A node that missed versions uses it to tell whether it may have left
-    /// the set in between.
+    /// For each partition, the version in which its replica set last changed. A node that missed some versions uses this to detect
+    /// that it may have been removed from the set and added again.
     pub set_since: Vec<u64>,
     #[serde(skip_serializing_if = "Endorsement::is_none")]
     pub signature: Endorsement,
@@ -198,7 +198,7 @@ impl ActiveLayout {
         all.filter(|p| self.is_changed(*p)).collect()
     }
 
-    /// The version in which the set of `partition` last changed.
+    /// The version in which the replica set of `partition` last changed.
     pub fn set_since(&self, partition: Partition) -> u64 {
         self.set_since.get(usize::from(partition.0)).copied().unwrap_or(self.current.version)
     }
@@ -206,7 +206,7 @@ impl ActiveLayout {
     /// Returns the next epoch, in which `next` is active immediately. This is valid only for a cluster's first layout, when there is no
     /// data to move. Later layouts use [`ActiveLayout::introduce`].
     pub fn replace(&self, next: Layout) -> Result<Self, InvalidLayout> {
-        let set_since = self.sets_since(&next);
+        let set_since = self.compute_set_since(&next);
         Self { epoch: self.next_epoch(), set_since, current: next, ..self.stable() }.validated_after(self)
     }
 
@@ -221,7 +221,7 @@ impl ActiveLayout {
 
     /// The first epoch of the change to `next`, not yet validated.
     fn changing_to(&self, next: Layout) -> Self {
-        let (epoch, set_since) = (self.next_epoch(), self.sets_since(&next));
+        let (epoch, set_since) = (self.next_epoch(), self.compute_set_since(&next));
         let old = Some(self.current.clone());
         Self { epoch, phase: Phase::Introduced, old, current: next, set_since, ..self.clone() }
     }
@@ -284,7 +284,7 @@ impl ActiveLayout {
     }
 
     /// Computes the `set_since` field for the epoch in which `next` becomes the current layout.
-    fn sets_since(&self, next: &Layout) -> Vec<u64> {
+    fn compute_set_since(&self, next: &Layout) -> Vec<u64> {
         let since = |p: usize| {
             let partition = Partition(p as u16);
             let same = !self.is_empty() && self.current.nodes_of(partition) == next.nodes_of(partition);
@@ -317,9 +317,9 @@ impl ActiveLayout {
             (Phase::Stable, Phase::Stable) if before.is_empty() => {
                 self.current.version == 1
                     && self.queued.is_empty()
-                    && self.set_since == before.sets_since(&self.current)
+                    && self.set_since == before.compute_set_since(&self.current)
             }
-            (Phase::Stable, Phase::Introduced) => self.introduces_after(before),
+            (Phase::Stable, Phase::Introduced) => self.is_valid_introduction(before),
             (Phase::Introduced, Phase::Synced) => {
                 same && self.old == before.old
                     && self.queued == before.queued
@@ -327,7 +327,7 @@ impl ActiveLayout {
             }
             (Phase::Synced, Phase::Stable) => same && self.queued == before.queued,
             (old_phase, new_phase) if old_phase == new_phase && same && self.old == before.old => {
-                self.queues_after(before) || self.skips_after(before)
+                self.is_valid_enqueue(before) || self.is_valid_skip(before)
             }
             _ => false,
         };
@@ -345,7 +345,7 @@ impl ActiveLayout {
         ))
     }
 
-    fn introduces_after(&self, before: &Self) -> bool {
+    fn is_valid_introduction(&self, before: &Self) -> bool {
         let is_next_in_queue = match before.queued.split_first() {
             Some((first, rest)) => self.current == *first && self.queued == rest,
             None => self.queued.is_empty(),
@@ -353,23 +353,23 @@ impl ActiveLayout {
         is_next_in_queue
             && self.old.as_ref() == Some(&before.current)
             && self.skipped.is_empty()
-            && self.set_since == before.sets_since(&self.current)
+            && self.set_since == before.compute_set_since(&self.current)
     }
 
-    fn queues_after(&self, before: &Self) -> bool {
+    fn is_valid_enqueue(&self, before: &Self) -> bool {
         before.is_changing()
             && self.skipped == before.skipped
             && self.queued.len() == before.queued.len() + 1
             && self.queued.starts_with(&before.queued)
     }
 
-    fn skips_after(&self, before: &Self) -> bool {
+    fn is_valid_skip(&self, before: &Self) -> bool {
         self.queued == before.queued
             && self.skipped.len() > before.skipped.len()
             && self.skipped.is_superset(&before.skipped)
     }
 
-    /// Whether this state equals `earlier` or descends from it. Also false if too much has changed since to tell.
+    /// Whether this state equals `earlier` or descends from it. Also false if the newest layout of `earlier` is no longer live or queued.
     pub fn includes(&self, earlier: &Self) -> bool {
         if self.epoch <= earlier.epoch {
             return self == earlier;

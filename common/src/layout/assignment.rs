@@ -122,12 +122,12 @@ impl Layout {
     /// Whether `partition` has the same nodes in `other`, with the same shares.
     pub fn same_placement(&self, other: &Self, partition: Partition) -> bool {
         let nodes = self.nodes_of(partition);
-        let keeps_same = |node: &NodeId| {
+        let has_same_share = |node: &NodeId| {
             [StorageClass::Standard, StorageClass::Coded]
                 .into_iter()
                 .all(|class| self.share(*node, partition, class) == other.share(*node, partition, class))
         };
-        nodes == other.nodes_of(partition) && nodes.iter().flatten().all(keeps_same)
+        nodes == other.nodes_of(partition) && nodes.iter().flatten().all(has_same_share)
     }
 
     /// All nodes with a role, in order of id; some may hold no partition.
@@ -194,23 +194,23 @@ impl Layout {
         let zones: Vec<&str> = self.roles.values().map(|role| role.zone.as_str()).collect();
         let zone_count = zones.iter().collect::<BTreeSet<_>>().len();
         let redundancy = self.parameters.effective_zone_redundancy(zone_count);
-        for (partition, copies_of) in self.assignment.iter().enumerate() {
-            let ordered = copies_of.windows(2).all(|pair| pair[0] < pair[1]);
-            if copies_of.len() != copies || !ordered {
+        for (partition, replicas) in self.assignment.iter().enumerate() {
+            let ordered = replicas.windows(2).all(|pair| pair[0] < pair[1]);
+            if replicas.len() != copies || !ordered {
                 return fail(format!("partition {partition} does not have {copies} different nodes"));
             }
-            let mut touched = BTreeSet::new();
-            for &index in copies_of {
+            let mut spanned_zones = BTreeSet::new();
+            for &index in replicas {
                 let Some(zone) = zones.get(usize::from(index)) else {
                     return fail(format!(
                         "partition {partition} names node number {index} of {}",
                         zones.len()
                     ));
                 };
-                touched.insert(*zone);
+                spanned_zones.insert(*zone);
             }
-            if touched.len() < redundancy {
-                return fail(format!("partition {partition} is in {} of {redundancy} zones", touched.len()));
+            if spanned_zones.len() < redundancy {
+                return fail(format!("partition {partition} is in {} of {redundancy} zones", spanned_zones.len()));
             }
         }
         share_rules::validate(&self.roles, &self.parameters, &self.assignment, &self.shares)
@@ -221,7 +221,7 @@ impl Format for Layout {
     const NAME: &'static str = "layout";
 }
 
-/// The storage format: node ids once, copies as one byte each (two when there are more than 256 nodes).
+/// The storage format: `assignment` holds indexes into `roles`, of one byte each (two when there are more than 256 nodes).
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Layout")]
 struct Wire {

@@ -123,8 +123,8 @@ fn zone_statistics(layout: &Layout, problem: &Problem, previous_holders: &[Vec<u
             nodes[usize::from(node)].stored_partitions += 1;
             nodes[usize::from(node)].new_partitions += usize::from(!previous_holders.contains(&node));
         }
-        let touched: BTreeSet<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
-        for zone in touched {
+        let spanned_zones: BTreeSet<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
+        for zone in spanned_zones {
             zones[zone].unique_partitions += 1;
         }
     }
@@ -196,7 +196,7 @@ fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
 fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some((coded, upper_bound)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
-        let pairs = layout.shares.iter().filter(|shares| shares.contains(&Share::Nothing)).count();
+        let mirrored = layout.shares.iter().filter(|shares| shares.contains(&Share::Nothing)).count();
         lines.push(format!(
             "Erasure coding: {} of coded data fit (upper bound: {}), or {} of standard data, or a mix in proportion. Coded \
              data survives one loss, not two.",
@@ -205,8 +205,8 @@ fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statisti
             bytes(statistics.effective_capacity),
         ));
         lines.push(format!(
-            "Coded data is stored as 2+1 fragments in {} partition(s), and as two whole copies in {pairs}.",
-            layout.partitions() - pairs
+            "Coded data is stored as 2+1 fragments in {} partition(s), and as two whole copies in {mirrored}.",
+            layout.partitions() - mirrored
         ));
     }
     lines.extend(statistics.changed_shares.map(|changed| match changed {
@@ -347,8 +347,8 @@ fn limiting_zones_line(statistics: &Statistics, problem: &Problem) -> Option<Str
         .filter(|&(_, &slots)| slots < limit)
         .map(|(name, _)| name.as_str())
         .collect();
-    let storing = statistics.zones.iter().filter(|zone| zone.total_capacity > 0).count();
-    if full.len() == storing {
+    let data_zones = statistics.zones.iter().filter(|zone| zone.total_capacity > 0).count();
+    if full.len() == data_zones {
         return None;
     }
     Some(format!(
