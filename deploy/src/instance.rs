@@ -1,4 +1,4 @@
-//! Instances: the installations of several clusters on one machine (`deploy/docs/households.md`).
+//! Instances let one machine take part in several clusters, with a separate installation for each (`deploy/docs/households.md`).
 //!
 //! The default instance uses the package's user and directory names. An instance named `anna` uses `hayloft-anna` instead of `hayloft`.
 
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_names_the_instance_and_other_text_stays() {
+    fn instance_option_is_added_only_to_suggested_commands() {
         let anna: Instance = "anna".parse().unwrap();
         for text in [
             "See `hayloft@ status` or `hayloft-storage@ accept-disk /mnt/hayloft`.",

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_runs_replace_the_secret_and_keep_the_cluster() {
+    fn three_runs_replace_the_secret_and_keep_the_cluster_id() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rpc_secret");
         let first = RpcSecret::new([1; 32]);

@@ -54,7 +54,7 @@ pub(super) struct Node {
     /// A gateway's K2V port. Directories made by earlier versions have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) k2v_port: Option<u16>,
-    /// The port that a storage node advertises instead of its own. An external proxy must listen there and forward the traffic.
+    /// The proxy port that a storage node advertises with `--fronts`. An external proxy must listen there and forward to `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) front: Option<u16>,
     /// A storage node that runs, but has no role in the first layout.
@@ -102,7 +102,7 @@ pub(super) struct State {
     pub(super) replication: usize,
     #[serde(default)]
     pub(super) coding: bool,
-    /// The witness's spool size in bytes, if there is a witness. The witness is the last storage node that has a role.
+    /// The size in bytes of the witness node's spool (its block buffer for outages), if any. The witness is the last non-spare storage node.
     #[serde(default)]
     pub(super) witness: Option<u64>,
     /// The number of data directories per storage node.
@@ -282,9 +282,9 @@ impl State {
                 && (options.witness.is_none() || options.witness == self.witness),
             "this directory was made without that --coding or --witness: leave it out, or choose another --dir"
         );
-        let fronts = self.storage().any(|node| node.front.is_some());
+        let has_proxy_ports = self.storage().any(|node| node.front.is_some());
         anyhow::ensure!(
-            fronts || !options.fronts,
+            has_proxy_ports || !options.fronts,
             "this directory was made without --fronts: leave it out, or choose another --dir"
         );
         anyhow::ensure!(
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn spares_disks_fronts_and_added_settings_reach_the_configuration() {
+    fn configuration_includes_spares_disks_proxy_ports_and_extra_settings() {
         let dir = tempfile::tempdir().unwrap();
         let extra_files = dir.path().join("more.toml");
         std::fs::write(&extra_files, "[log]\nlevel = \"debug\"\n").unwrap();

@@ -19,7 +19,7 @@ pub(super) fn recovery_key_file(dir: &Path) -> PathBuf {
     dir.join("recovery_key")
 }
 
-/// Makes every daemon a member, and gives each the whole roster. `node_ids` are those of the storage nodes, in order.
+/// Adds missing daemons to the roster, and saves it in every daemon's directory. `node_ids` lists the storage nodes' ids, in order.
 pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env) -> anyhow::Result<()> {
     let mut daemons: Vec<(&Node, NodeId)> = Vec::new();
     for (node, id) in state.storage().zip(node_ids) {
@@ -125,7 +125,7 @@ mod tests {
             self.state.nodes[3].gateway_key(self.dir.path())
         }
 
-        fn gateway_generation(&self, roster: &Roster) -> Option<u64> {
+        fn gateway_key_generation(&self, roster: &Roster) -> Option<u64> {
             let key = Identity::load(&self.gateway_key()).unwrap().signing_key();
             roster.ring_for(&key).map(|ring| u64::from(ring.generation()))
         }
@@ -144,7 +144,7 @@ mod tests {
         let dev = Dev::new();
         let first = dev.start().unwrap();
         assert!(first.is_secret_retired() && !first.key_state().is_changing());
-        assert_eq!((first.members().count(), dev.gateway_generation(&first)), (4, Some(1)));
+        assert_eq!((first.members().count(), dev.gateway_key_generation(&first)), (4, Some(1)));
         for daemon in 0..4 {
             remove_file(dev.roster_file(daemon)).unwrap();
         }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn daemons_with_new_keys_become_new_machines_and_get_the_newest_generation() {
+    fn daemons_with_new_keys_become_new_machines_and_get_the_newest_encryption_key() {
         let mut dev = Dev::new();
         dev.start().unwrap();
         dev.change(|roster, key| roster.with_new_key(key, 1, &*Env::real().entropy).unwrap());
@@ -168,7 +168,7 @@ mod tests {
         remove_file(dev.gateway_key()).unwrap();
         let roster = dev.start().unwrap();
         assert_eq!(roster.member(id).unwrap().name, format!("storage1-{}", id.short()));
-        assert_eq!((roster.members().count(), dev.gateway_generation(&roster)), (6, Some(2)));
+        assert_eq!((roster.members().count(), dev.gateway_key_generation(&roster)), (6, Some(2)));
     }
 
     #[test]

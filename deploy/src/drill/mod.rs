@@ -69,8 +69,8 @@ pub struct Options {
 /// How the outage is caused and ended.
 enum Outage {
     Commands {
-        take: String,
-        bring: String,
+        offline: String,
+        online: String,
     },
     /// Daemons of `hayloft dev` are suspended, since a hang is the hardest failure to detect.
     Processes(Vec<u32>),
@@ -99,8 +99,8 @@ fn offline_path(path: &Path) -> PathBuf {
 
 impl Outage {
     fn of(options: &Options, cluster: Option<&ClusterFile>) -> anyhow::Result<Self> {
-        if let (Some(take), Some(bring)) = (&options.take, &options.bring) {
-            return Ok(Self::Commands { take: take.clone(), bring: bring.clone() });
+        if let (Some(offline), Some(online)) = (&options.take, &options.bring) {
+            return Ok(Self::Commands { offline: offline.clone(), online: online.clone() });
         }
         let cluster =
             cluster.context("no commands were given to stop and start it: use --take and --bring")?;
@@ -125,7 +125,7 @@ impl Outage {
 
     async fn begin(&self) -> anyhow::Result<()> {
         match self {
-            Self::Commands { take, .. } => shell(take).await,
+            Self::Commands { offline, .. } => shell(offline).await,
             Self::Processes(pids) => signal(pids, Signal::STOP),
             Self::Directory(path) => std::fs::rename(path, offline_path(path))
                 .with_context(|| format!("cannot move {} away", path.display())),
@@ -134,7 +134,7 @@ impl Outage {
 
     async fn end(&self) -> anyhow::Result<()> {
         match self {
-            Self::Commands { bring, .. } => shell(bring).await,
+            Self::Commands { online, .. } => shell(online).await,
             Self::Processes(pids) => signal(pids, Signal::CONT),
             Self::Directory(path) => {
                 // The node may have recreated the directory.
@@ -161,7 +161,7 @@ impl TestBucket {
         Ok(Self { bucket, key, name })
     }
 
-    async fn clear(self, client: &Client, object: &S3Object) {
+    async fn delete(self, client: &Client, object: &S3Object) {
         let id = self.bucket.id.to_string();
         let done = async {
             object.delete().await?;
@@ -178,8 +178,8 @@ impl TestBucket {
 /// Whether the cluster is healthy and all resync queues are empty.
 async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
     let status = client.status().await?;
-    let left: u64 = status.nodes.iter().filter_map(|node| node.resync_queue_len).sum();
-    Ok(left == 0 && client.cluster_health().await?.status == HealthStatus::Healthy)
+    let queued: u64 = status.nodes.iter().filter_map(|node| node.resync_queue_len).sum();
+    Ok(queued == 0 && client.cluster_health().await?.status == HealthStatus::Healthy)
 }
 
 /// Polls until `done` is true, and returns how long that took.
@@ -196,7 +196,7 @@ async fn poll_until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> b
     }
 }
 
-fn check_start(options: &Options, target: &str, health: &ClusterHealth) -> anyhow::Result<()> {
+fn check_preconditions(options: &Options, target: &str, health: &ClusterHealth) -> anyhow::Result<()> {
     anyhow::ensure!(
         health.status == HealthStatus::Healthy,
         "a drill needs a healthy cluster: {}",
@@ -218,7 +218,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let outage = Outage::of(options, cluster.as_ref())?;
     let initial_health = client.cluster_health().await?;
     let target = format!("{:?} {}", options.kind, options.name).to_lowercase();
-    check_start(options, &target, &initial_health)?;
+    check_preconditions(options, &target, &initial_health)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
     let endpoint = options.s3_url.as_ref().or_else(|| cluster.as_ref()?.s3.endpoints.first());
     let region = cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region);
@@ -234,16 +234,16 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         .await
         .map_err(|error| anyhow::anyhow!("cannot write test objects: {error}"))?;
     let probe = Probe::start(&env, &object, initial_health.shares.is_some());
-    let mut page = DrillReport::new(&target, env.wall_millis());
+    let mut report = DrillReport::new(&target, env.wall_millis());
     eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
     tokio::time::sleep(BASELINE).await;
-    page.before = probe.take();
+    report.before = probe.take();
 
     eprintln!("Taking {target} offline for {} s.", options.duration.as_secs());
     outage.begin().await?;
     let outage_start = env.now();
     let during = async {
-        page.detected = poll_until(&env, options.duration, async || {
+        report.detected = poll_until(&env, options.duration, async || {
             client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
@@ -254,27 +254,27 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         () = during => true,
         _ = tokio::signal::ctrl_c() => false,
     };
-    page.during = probe.take();
+    report.during = probe.take();
     eprintln!("Bringing it back online.");
     outage.end().await?;
     if !is_complete {
         drop(probe);
-        test_bucket.clear(&client, &object).await;
+        test_bucket.delete(&client, &object).await;
         anyhow::bail!("the drill was interrupted; {target} is back online");
     }
     // Wait before checking for recovery, because the gateway notices the end of the outage only when it next polls the nodes.
     let detection_delay = 5 * POLL_INTERVAL;
     tokio::time::sleep(detection_delay).await;
-    page.recovered =
+    report.recovered =
         poll_until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
-    page.recovered = page.recovered.map(|time| time + detection_delay);
-    page.after = probe.take();
+    report.recovered = report.recovered.map(|time| time + detection_delay);
+    report.after = probe.take();
     drop(probe);
-    test_bucket.clear(&client, &object).await;
-    let text = page.to_string();
+    test_bucket.delete(&client, &object).await;
+    let text = report.to_string();
     std::fs::write(&options.page, &text)
         .with_context(|| format!("cannot write {}", options.page.display()))?;
-    let refusal = (page.failed() > 0).then(|| format!("requests that failed: {}", page.failed()));
+    let refusal = (report.failed() > 0).then(|| format!("requests that failed: {}", report.failed()));
     let text = format!("{text}\nWritten to {}.\n", options.page.display());
-    Ok(Report { json: page.json(), text, refusal })
+    Ok(Report { json: report.json(), text, refusal })
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct DrillReport {
-    what: String,
-    at: String,
+    target: String,
+    started_at: String,
     pub(super) before: Vec<Sample>,
     pub(super) during: Vec<Sample>,
     pub(super) after: Vec<Sample>,
@@ -21,8 +21,8 @@ pub(super) struct DrillReport {
 }
 
 impl DrillReport {
-    pub(super) fn new(what: &str, at_ms: u64) -> Self {
-        Self { what: what.to_owned(), at: write_iso(at_ms), ..Self::default() }
+    pub(super) fn new(target: &str, at_ms: u64) -> Self {
+        Self { target: target.to_owned(), started_at: write_iso(at_ms), ..Self::default() }
     }
 
     pub(super) fn failed(&self) -> usize {
@@ -38,7 +38,7 @@ impl DrillReport {
             json!({"requests": samples.len(), "failed": failed, "longestMs": longest})
         };
         json!({
-            "what": self.what, "at": self.at, "noticedAfterSeconds": seconds(self.detected),
+            "what": self.target, "at": self.started_at, "noticedAfterSeconds": seconds(self.detected),
             "wholeAfterSeconds": seconds(self.recovered), "before": summary(&self.before), "away": summary(&self.during),
             "after": summary(&self.after),
         })
@@ -67,7 +67,7 @@ impl fmt::Display for DrillReport {
         let seconds = |time: Option<Duration>| {
             time.map_or("never".into(), |time| format!("after {} s", time.as_secs()))
         };
-        writeln!(f, "# Drill: {}\n\n{}\n", printable(&self.what), self.at)?;
+        writeln!(f, "# Drill: {}\n\n{}\n", printable(&self.target), self.started_at)?;
         let verdict = match self.failed() {
             0 => "No client impact: every request succeeded.".to_owned(),
             failed => format!("Requests that failed: {failed}."),
@@ -105,16 +105,16 @@ mod tests {
             latency: Duration::from_millis(ms),
             failure: failure.map(str::to_owned),
         };
-        let mut page = DrillReport::new("node nas", 0);
-        page.during = (1..=100).map(|ms| sample(ms, None)).collect();
-        page.detected = Some(Duration::from_secs(4));
-        assert!(page.to_string().contains("No client impact"));
+        let mut report = DrillReport::new("node nas", 0);
+        report.during = (1..=100).map(|ms| sample(ms, None)).collect();
+        report.detected = Some(Duration::from_secs(4));
+        assert!(report.to_string().contains("No client impact"));
         assert!(
-            page.to_string().contains("| writes during the outage | 100 | 0 | 51 ms | 100 ms | 100 ms |"),
-            "{page}"
+            report.to_string().contains("| writes during the outage | 100 | 0 | 51 ms | 100 ms | 100 ms |"),
+            "{report}"
         );
-        page.during.push(sample(30_000, Some("503")));
-        let text = page.to_string();
+        report.during.push(sample(30_000, Some("503")));
+        let text = report.to_string();
         assert!(
             text.contains("Requests that failed: 1.")
                 && text.contains("\n- 503\n")

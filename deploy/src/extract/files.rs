@@ -77,7 +77,7 @@ impl PendingFile {
 pub(super) struct Files<'a> {
     pub(super) output: &'a mut Output,
     root: Directory,
-    partial: Directory,
+    temp_dir: Directory,
     names: Names,
     /// The open journal. Its file lock keeps other runs out of the target directory.
     journal: File,
@@ -110,13 +110,13 @@ impl<'a> Files<'a> {
         // Truncate a partially written last entry, which would misalign the entries appended after it.
         journal.set_len(journal_entries.as_flattened().len() as u64)?;
         journal_entries.sort_unstable();
-        let partial = state.subdirectory("partial")?;
-        partial.clear()?;
+        let temp_dir = state.subdirectory("partial")?;
+        temp_dir.clear()?;
         let create = |name| {
             state.remove(name).and_then(|()| state.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL))
         };
         Ok(Self {
-            names: Names::new(partial.probe()?),
+            names: Names::new(temp_dir.probe()?),
             journal,
             problems: create(PROBLEMS)?,
             renamed: BufWriter::new(create(RENAMED)?),
@@ -127,7 +127,7 @@ impl<'a> Files<'a> {
             synced_at: output.env.now(),
             output,
             root,
-            partial,
+            temp_dir,
             journal_entries,
         })
     }
@@ -145,7 +145,7 @@ impl<'a> Files<'a> {
     pub(super) fn close(&mut self) -> io::Result<()> {
         self.open = None;
         let published = self.publish();
-        self.partial.clear()?;
+        self.temp_dir.clear()?;
         published?;
         Ok(rustix::fs::syncfs(&self.root.0)?)
     }
@@ -175,7 +175,7 @@ impl<'a> Files<'a> {
             }
             Some(_) => return Err(Errno::EXIST.into()),
         }
-        self.record_name(file, &path).map(|()| false)
+        self.record_if_renamed(file, &path).map(|()| false)
     }
 
     fn handle(&mut self, file: &PendingFile) -> io::Result<&File> {
@@ -185,7 +185,7 @@ impl<'a> Files<'a> {
                 .root
                 .parent_of(&self.path(file))
                 .and_then(|(dir, name)| dir.open(name, OFlags::RDONLY))?,
-            _ => self.partial.open(&file.number.to_string(), OFlags::WRONLY | OFlags::CREATE)?,
+            _ => self.temp_dir.open(&file.number.to_string(), OFlags::WRONLY | OFlags::CREATE)?,
         };
         Ok(&self.open.insert((file.number, handle)).1)
     }
@@ -237,14 +237,14 @@ impl<'a> Files<'a> {
         if file.exists {
             self.output.compared_equal(file.size);
         } else {
-            self.partial.move_to(&file.number.to_string(), &parent, name)?;
+            self.temp_dir.move_to(&file.number.to_string(), &parent, name)?;
             self.output.extracted.add(file.size);
         }
-        self.record_name(file, &path)?;
+        self.record_if_renamed(file, &path)?;
         Ok(parent.stat(name)?.map(|stat| journal_entry(&file.name, &stat)))
     }
 
-    fn record_name(&mut self, file: &PendingFile, path: &str) -> io::Result<()> {
+    fn record_if_renamed(&mut self, file: &PendingFile, path: &str) -> io::Result<()> {
         let (bucket, key) = (self.output.bucket_name(file.name.bucket), &file.name.key);
         if format!("{bucket}/{key}").trim_end_matches('/') == path {
             return Ok(());
@@ -258,7 +258,7 @@ impl<'a> Files<'a> {
         )
     }
 
-    /// Reports an error that affects one file. Returns an error that affects the whole target, such as a full disk, to stop the copy.
+    /// Reports `error` and discards the file. If the error affects the whole target, such as a full disk, returns it instead to stop the copy.
     fn fail_file(&mut self, file: PendingFile, error: io::Error) -> io::Result<()> {
         let path = self.path(&file);
         let message = match Errno::from_io_error(&error) {
@@ -315,7 +315,7 @@ impl Sink for Files<'_> {
 
     fn discard(&mut self, file: PendingFile, problem: Option<Problem>) -> io::Result<()> {
         self.open = None;
-        self.partial.remove(&file.number.to_string())?;
+        self.temp_dir.remove(&file.number.to_string())?;
         problem.map_or(Ok(()), |problem| self.report(problem.of(file.name)))
     }
 

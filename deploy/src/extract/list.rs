@@ -1,4 +1,4 @@
-//! Lists the recovery points, buckets and objects on the disks.
+//! Lists the metadata snapshots, buckets and objects on the disks. A `State` is a node's snapshot: its newest one, or a retained recovery point.
 
 use super::output::{Count, Output, version_name};
 use crate::ctl::table::{Table, printable};

@@ -93,7 +93,7 @@ fn execute(
     let show = if options.list { list::objects } else { list::buckets };
     let problems = show(&job.archive, &job.selected, output);
     output.list("problems");
-    for problem in problems.into_iter().chain(job.gaps()) {
+    for problem in problems.into_iter().chain(job.metadata_problems()) {
         output.problem(problem);
     }
     Ok(())
@@ -165,9 +165,9 @@ fn open(inputs: &Inputs, options: &Options, output: &mut Output) -> anyhow::Resu
 }
 
 fn parse_when(text: &str, sources: &Sources, env: &Env) -> anyhow::Result<When> {
-    let mut named = sources.states();
-    named.retain(|state| text.len() >= MIN_ID_PREFIX_LEN && list::state_id(state).starts_with(text));
-    if let [state] = named[..] {
+    let mut matching = sources.states();
+    matching.retain(|state| text.len() >= MIN_ID_PREFIX_LEN && list::state_id(state).starts_with(text));
+    if let [state] = matching[..] {
         return Ok(When::States(vec![state.id]));
     }
     options::parse_time(text, env.wall_millis()).map(When::AsOf).with_context(|| {
@@ -238,14 +238,14 @@ impl Job {
         listed.flatten().filter(|object| !object.version.is_marker())
     }
 
-    fn gaps(&self) -> impl Iterator<Item = Problem> {
+    fn metadata_problems(&self) -> impl Iterator<Item = Problem> {
         let in_buckets = self.selected.iter().flat_map(|(bucket, _)| self.archive.gaps(bucket));
         self.archive.bucket_problems().iter().cloned().chain(in_buckets)
     }
 
     fn copy<S: Sink>(&self, sink: &mut S) -> Result<(), S::Error> {
         self.archive.copy(&self.selected, sink)?;
-        self.gaps().try_for_each(|gap| sink.report(gap))
+        self.metadata_problems().try_for_each(|problem| sink.report(problem))
     }
 
     fn copy_to_files(&self, path: &Path, output: &mut Output) -> std::io::Result<()> {

@@ -93,7 +93,7 @@ mod tests {
     use hayloft_common::date::{read_iso, write_iso};
 
     #[test]
-    fn a_time_includes_all_of_its_last_unit() {
+    fn time_rounds_up_to_the_end_of_its_day_minute_or_second() {
         let parse = |text| parse_time(text, read_iso("2030-02-01T10:00:00Z").unwrap()).map(write_iso);
         for (text, expected) in [
             ("2030-01-31", "23:59:59.999"),

@@ -60,7 +60,7 @@ pub(super) struct Output {
     /// `None` if the output is text instead of JSON.
     json: Option<Position>,
     /// The first error on standard output. It does not interrupt a copy.
-    failed: Option<io::Error>,
+    stdout_error: Option<io::Error>,
     line: ProgressLine,
     shown_at: Duration,
     started_at: Duration,
@@ -79,7 +79,7 @@ impl Output {
     pub(super) fn new(env: Env, is_json: bool) -> Self {
         Self {
             json: is_json.then_some(Position::Start),
-            failed: None,
+            stdout_error: None,
             line: ProgressLine::new(),
             shown_at: env.now(),
             started_at: env.now(),
@@ -96,13 +96,13 @@ impl Output {
 
     fn print(&mut self, text: &str) {
         self.line.clear();
-        if self.failed.is_none() {
-            self.failed = io::stdout().write_all(text.as_bytes()).err();
+        if self.stdout_error.is_none() {
+            self.stdout_error = io::stdout().write_all(text.as_bytes()).err();
         }
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.failed.is_some()
+        self.stdout_error.is_some()
     }
 
     /// Prints a line, unless the output is JSON.
@@ -229,6 +229,6 @@ impl Output {
             self.field("complete", &json!(is_complete));
             self.print("\n}\n");
         }
-        self.failed.filter(|error| error.kind() != io::ErrorKind::BrokenPipe).map_or(Ok(()), Err)
+        self.stdout_error.filter(|error| error.kind() != io::ErrorKind::BrokenPipe).map_or(Ok(()), Err)
     }
 }

@@ -1,6 +1,6 @@
-//! The commands of a node's host: `hayloft capacity`, `hayloft leave`, and `hayloft status` on a machine without a gateway.
+//! Commands for the person who hosts a node: `hayloft capacity`, `hayloft leave`, and `hayloft status` on a machine without a gateway.
 //!
-//! They need no gateway and no admin token. They write the file that the storage daemon watches, and read the daemon's `/status`.
+//! They need no gateway and no admin token. They write the host settings file, which the storage daemon watches, and read the daemon's `/status`.
 
 pub(crate) mod local;
 mod show;
@@ -90,19 +90,19 @@ impl LocalNode {
         edit_file(&self.file, "hosting_file", || self.settings().map(change)).map(drop)
     }
 
-    /// Describes the daemon's status with `text`. The daemon applies the file before it answers.
-    async fn report(&self, instance: &Instance, text: fn(&HostStatus) -> String) -> anyhow::Result<Answer> {
+    /// Fetches the daemon's status and formats it with `text`. The daemon reloads the host settings file before it responds.
+    async fn report(&self, instance: &Instance, text: fn(&HostStatus) -> String) -> anyhow::Result<NodeReport> {
         let admin = &self.config.admin;
         let addr = admin
             .api_bind_addr
             .as_deref()
             .context("the storage node has no port to ask: set admin.api_bind_addr")?;
         let error = match fetch_status(&local_url(addr), admin.metrics_token()).await {
-            Ok(status) => return Ok(Answer::Running(show::report(&status, text(&status)))),
+            Ok(status) => return Ok(NodeReport::Running(show::report(&status, text(&status)))),
             Err(error) => error,
         };
         match error.downcast_ref() {
-            Some(FetchError::NotRunning(_)) => Ok(Answer::Stopped(show::stopped(self.settings()?, instance))),
+            Some(FetchError::NotRunning(_)) => Ok(NodeReport::Stopped(show::stopped(self.settings()?, instance))),
             Some(FetchError::Refused(_, StatusCode::NOT_FOUND)) => {
                 bail!("the storage node still runs an older release: restart it to run the installed one")
             }
@@ -111,7 +111,7 @@ impl LocalNode {
     }
 }
 
-enum Answer {
+enum NodeReport {
     Running(Report),
     Stopped(Report),
 }
@@ -126,7 +126,7 @@ pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<R
     let (Command::Capacity { location, .. } | Command::Leave { location, .. }) = command;
     let (node, instance) = (LocalNode::find(location, connection)?, &connection.instance);
     let saved = || format!("the change is saved in {}, but is not confirmed", node.file.display());
-    let (Answer::Running(report) | Answer::Stopped(report)) = match *command {
+    let (NodeReport::Running(report) | NodeReport::Stopped(report)) = match *command {
         Command::Capacity { size: None, .. } => node.report(instance, show::space).await?,
         Command::Capacity { size: Some(Limit(capacity)), .. } => {
             node.change(|settings| HostSettings { capacity, ..settings })?;
@@ -145,7 +145,7 @@ pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<R
     Ok(report)
 }
 
-/// Shows the cluster. Shows a storage node instead if the options name one, or if this machine has no gateway to ask.
+/// Shows the cluster's status, or a single storage node's if the options select a node or this machine has no gateway.
 pub async fn status(location: &ConfigLocation, connection: &Connection) -> anyhow::Result<Report> {
     let node = if location.config.is_some() || location.prefix.is_some() {
         LocalNode::find(location, connection)?
@@ -164,8 +164,8 @@ pub async fn status(location: &ConfigLocation, connection: &Connection) -> anyho
         node_without_gateway(location, connection).ok_or(error)?
     };
     Ok(match node.report(&connection.instance, show::status).await? {
-        Answer::Running(report) => report,
-        Answer::Stopped(report) => Report { refusal: Some(String::new()), ..report },
+        NodeReport::Running(report) => report,
+        NodeReport::Stopped(report) => Report { refusal: Some(String::new()), ..report },
     })
 }
 
@@ -178,7 +178,7 @@ fn node_without_gateway(location: &ConfigLocation, connection: &Connection) -> O
         .filter(|node| !is_remote && !is_gateway_set_up(&gateway, &node.config))
 }
 
-/// The package installs a gateway's file on every machine. Unedited, it works only with a node that uses `rpc_secret`.
+/// The package installs a default gateway configuration on every machine, so an unedited file counts only if it loads and `node` uses `rpc_secret`.
 fn is_gateway_set_up(config: &Path, node: &StorageConfig) -> bool {
     match std::fs::read_to_string(config) {
         Ok(text) => {

@@ -1,4 +1,4 @@
-//! Human-readable output for a storage node's host: state, space, traffic, disks, connections and the progress of leaving the cluster.
+//! Text output for the person who hosts a storage node: state, space, traffic, disks, connections and the progress of leaving the cluster.
 
 use crate::ctl::Report;
 use crate::ctl::report::{ago, fields};
@@ -57,13 +57,13 @@ pub(super) fn status(status: &HostStatus) -> String {
             connection(peer),
         ]);
     }
-    let last = match status.leave_progress {
+    let footer = match status.leave_progress {
         LeaveProgress::NotRequested => {
             "The status of the cluster is shown on a gateway's machine.\n".to_owned()
         }
         _ => leave(status),
     };
-    format!("{summary}\n{disks}\n{}\n{last}", connections.or_if_empty("No other member is known.\n"))
+    format!("{summary}\n{disks}\n{}\n{footer}", connections.or_if_empty("No other member is known.\n"))
 }
 
 fn state(status: &HostStatus) -> String {
@@ -145,12 +145,12 @@ pub(super) fn leave(status: &HostStatus) -> String {
 fn safe_to_wipe(status: &HostStatus) -> String {
     let points =
         if status.recovery_points > 0 { " That also destroys this machine's recovery points." } else { "" };
-    let bridge = if status.state == ClusterState::Removed {
+    let relay_note = if status.state == ClusterState::Removed {
         ""
     } else {
         "If this machine has an open port or a gateway, others may connect through it: keep it running until the owner has removed it.\n"
     };
-    format!("The other nodes hold all data, so the disks can be wiped.{points}\n{bridge}")
+    format!("The other nodes hold all data, so the disks can be wiped.{points}\n{relay_note}")
 }
 
 pub(crate) fn rate_and_limit(TransferRate { bytes_per_sec, limit_bytes_per_sec }: TransferRate) -> String {

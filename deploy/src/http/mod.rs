@@ -159,8 +159,8 @@ impl HttpClient {
         })
     }
 
-    async fn exchange(&self, to: Connection, request: Request<Bytes>) -> Result<Response<Body>, HttpError> {
-        to.send_once(request.map(Body::from)).await.map_err(|error| self.no_response(&error))
+    async fn exchange(&self, connection: Connection, request: Request<Bytes>) -> Result<Response<Body>, HttpError> {
+        connection.send_once(request.map(Body::from)).await.map_err(|error| self.no_response(&error))
     }
 }
 

@@ -50,7 +50,7 @@ pub async fn run(
     let out = Output { json };
     match &options.command {
         K2vCommand::Read { partition_key, sort_key } => {
-            let response = client.send(item("GET", partition_key, sort_key)).await?;
+            let response = client.send(item_call("GET", partition_key, sort_key)).await?;
             show_item(&client, &response, &out)
         }
         K2vCommand::Insert { partition_key, sort_key, value, file, token, replace } => {
@@ -62,7 +62,7 @@ pub async fn run(
                 (None, true) => token_of(&client, partition_key, sort_key).await?,
                 (token, _) => token.clone(),
             };
-            let call = item("PUT", partition_key, sort_key);
+            let call = item_call("PUT", partition_key, sort_key);
             client.send(Call { token: token.as_deref(), body: value, ..call }).await?;
             Ok(())
         }
@@ -72,11 +72,11 @@ pub async fn run(
                 None => token_of(&client, partition_key, sort_key).await?,
             };
             let token = token.context("the item does not exist")?;
-            client.send(Call { token: Some(&token), ..item("DELETE", partition_key, sort_key) }).await?;
+            client.send(Call { token: Some(&token), ..item_call("DELETE", partition_key, sort_key) }).await?;
             Ok(())
         }
         K2vCommand::List { partition_key: None, range, limit, reverse, .. } => {
-            index(&client, range, *limit, *reverse, &out).await
+            list_partitions(&client, range, *limit, *reverse, &out).await
         }
         K2vCommand::List { partition_key: Some(key), range, limit, reverse, tombstones, conflicts } => {
             let search = json!({
@@ -113,7 +113,7 @@ fn input(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
     Ok(data)
 }
 
-fn item<'a>(method: &'a str, partition_key: &'a str, sort_key: &'a str) -> Call<'a> {
+fn item_call<'a>(method: &'a str, partition_key: &'a str, sort_key: &'a str) -> Call<'a> {
     Call {
         method,
         partition_key: Some(partition_key),
@@ -124,7 +124,7 @@ fn item<'a>(method: &'a str, partition_key: &'a str, sort_key: &'a str) -> Call<
 
 /// The causality token of an item; `None` if it does not exist.
 async fn token_of(client: &K2vClient, pk: &str, sk: &str) -> anyhow::Result<Option<String>> {
-    match client.send(item("GET", pk, sk)).await {
+    match client.send(item_call("GET", pk, sk)).await {
         Ok(response) => Ok(response.token),
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error.into()),
@@ -155,7 +155,7 @@ fn show_item(client: &K2vClient, response: &K2vResponse, out: &Output) -> anyhow
     Ok(())
 }
 
-async fn index(
+async fn list_partitions(
     client: &K2vClient,
     range: &Range,
     limit: Option<u64>,
@@ -184,13 +184,13 @@ fn next_page_hint(page: &Value) -> String {
     }
 }
 
-async fn search(client: &K2vClient, query: &'static str, body: Vec<u8>) -> Result<Value, K2vClientError> {
+async fn post_batch(client: &K2vClient, query: &'static str, body: Vec<u8>) -> Result<Value, K2vClientError> {
     let call = Call { method: "POST", query: vec![(query, "")], body, ..Call::default() };
     client.send(call).await?.json(client.url())
 }
 
 async fn list(client: &K2vClient, request: Value, out: &Output) -> anyhow::Result<()> {
-    let response = search(client, "search", serde_json::to_vec(&json!([request]))?).await?;
+    let response = post_batch(client, "search", serde_json::to_vec(&json!([request]))?).await?;
     let page = &response[0];
     let found = page["items"].as_array().cloned().unwrap_or_default();
     out.emit(page, &(show::items(&found) + &next_page_hint(page)))
@@ -213,7 +213,7 @@ impl PollItem<'_> {
         };
         let timeout = self.timeout.to_string();
         loop {
-            let mut call = item("GET", self.partition_key, self.sort_key);
+            let mut call = item_call("GET", self.partition_key, self.sort_key);
             call.query.extend([("causality_token", causality_token.as_str()), ("timeout", &timeout)]);
             call.wait = Duration::from_secs(self.timeout);
             let response = client.send(call).await?;
@@ -293,8 +293,8 @@ async fn batch(client: &K2vClient, command: &BatchCommand) -> anyhow::Result<()>
             client.send(Call { method: "POST", body, ..Call::default() }).await?;
             return Ok(());
         }
-        BatchCommand::Read { file } => search(client, "search", input(file.as_deref())?).await?,
-        BatchCommand::Delete { file } => search(client, "delete", input(file.as_deref())?).await?,
+        BatchCommand::Read { file } => post_batch(client, "search", input(file.as_deref())?).await?,
+        BatchCommand::Delete { file } => post_batch(client, "delete", input(file.as_deref())?).await?,
     };
     print((serde_json::to_string_pretty(&response)? + "\n").as_bytes());
     Ok(())

@@ -1,6 +1,6 @@
 //! `hayloft lock run`: a command that runs only while a lock is held.
 //!
-//! The command gets the fencing number as `HAYLOFT_FENCE`. It is killed (SIGKILL, with its process group unless it shares our
+//! The command gets the fencing token as `HAYLOFT_FENCE`. It is killed (SIGKILL, with its process group unless it shares our
 //! terminal) when the lock is lost or could not be renewed in time. SIGTERM and SIGINT are passed on to it; the lock is
 //! released when it exits.
 
@@ -14,7 +14,7 @@ use std::process::ExitStatus;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The variable that tells the command its fencing number.
+/// The variable that tells the command its fencing token.
 pub const FENCE: &str = "HAYLOFT_FENCE";
 /// The exit codes that shells use.
 const NOT_FOUND: u8 = 127;

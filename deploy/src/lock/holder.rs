@@ -1,9 +1,9 @@
 //! Acquiring, renewing and releasing a lock.
 //!
 //! Every write is conditional on the preceding read, so only one of several concurrent clients succeeds. A write whose response
-//! was lost is confirmed by another write, because state that was merely read may still be replaced by a client that missed it.
-//! A waiting client asks the store to hold its read until the lock changes or the lease may have expired. With a store that
-//! answers at once, it polls at random intervals of at most 15 s.
+//! was lost is confirmed by writing again. Reading it back is not enough: another client may not have seen the write, and could overwrite it.
+//! A waiting client long-polls until the lock changes or the lease may have expired. With a store that
+//! does not support long polling, the client polls at random intervals of at most 15 s.
 
 use super::state::{LockState, NotALock, Observed, Precondition, Step, Watch, holds_until};
 use crate::ctl::table::printable;
@@ -15,7 +15,7 @@ const POLL_INTERVAL: BackOff =
     BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 /// Longest delay before retrying a write that conflicted or got no response.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Longest wait of one read. Proxies commonly time out after a minute.
+/// The longest duration of a long poll. Proxies commonly time out after a minute.
 const MAX_WAIT_SECS: u64 = 30;
 const RELEASE_ATTEMPTS: usize = 5;
 
@@ -150,7 +150,7 @@ impl<O: Object> Lock<O> {
         let mut watch = Watch::new(&token);
         let deadline = request.wait.map(|wait| self.env.now() + wait);
         let mut next = Read::Now;
-        let (mut pauses, mut conflicts, mut has_warned) = (0, 0, false);
+        let (mut poll_count, mut conflicts, mut has_warned) = (0, 0, false);
         loop {
             let read_started = self.env.now();
             let read = match &next {
@@ -183,7 +183,7 @@ impl<O: Object> Lock<O> {
                     if returned_early || end.saturating_sub(now).as_secs() == 0 {
                         // Jitter, so that waiting clients do not all retry when the lease expires.
                         sleep =
-                            self.pause(&mut pauses).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
+                            self.next_poll_delay(&mut poll_count).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
                     }
                     let seconds = end.saturating_sub(now + sleep).as_secs().min(MAX_WAIT_SECS);
                     if let (Some(known), 1..) = (observed, seconds) {
@@ -195,7 +195,7 @@ impl<O: Object> Lock<O> {
                     if !std::mem::replace(&mut has_warned, true) {
                         eprintln!("hayloft: warning: cannot read the lock: {}", printable(&reason));
                     }
-                    self.pause(&mut pauses)
+                    self.next_poll_delay(&mut poll_count)
                 }
                 Err(error) => return Err(error),
             };
@@ -206,10 +206,10 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// The next polling interval. Each is longer than the one before.
-    fn pause(&self, pauses: &mut u32) -> Duration {
-        *pauses = pauses.saturating_add(1);
-        let longest = POLL_INTERVAL.wait(*pauses);
+    /// Increments `poll_count`, and returns a delay with exponential backoff and jitter.
+    fn next_poll_delay(&self, poll_count: &mut u32) -> Duration {
+        *poll_count = poll_count.saturating_add(1);
+        let longest = POLL_INTERVAL.wait(*poll_count);
         longest / 2 + self.jitter(longest / 2)
     }
 
@@ -247,7 +247,7 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Renews the lock after each third of the lease. Returns only when it is lost, or must be assumed lost.
+    /// Renews the lock after each third of the lease. Returns, with the reason, only when the lock is lost or must be assumed lost.
     pub async fn keep_alive(&self, held: &mut Held) -> Result<String, LockError> {
         loop {
             let end = held.until();

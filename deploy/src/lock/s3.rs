@@ -46,7 +46,7 @@ impl Object for S3Object {
 
     async fn put(&self, precondition: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
         let condition = match precondition {
-            Precondition::Nothing => ("if-none-match", "*"),
+            Precondition::Absent => ("if-none-match", "*"),
             Precondition::Etag(etag) => ("if-match", etag.as_str()),
         };
         let body = serde_json::to_vec(state).map_err(|e| LockError::Refused(e.to_string()))?;
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(outcome.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
         let (outcome, request) =
-            put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
+            put(response("412 Precondition Failed", "", ""), Precondition::Absent).await;
         assert_eq!(outcome.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
         assert_eq!(put(response("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);

@@ -62,7 +62,7 @@ impl LockState {
         }
     }
 
-    /// This state, released by `token`. The fence is kept, so that it continues to increase.
+    /// This state, released by `token`. The fencing token is kept, so that it continues to increase.
     #[must_use]
     pub fn free(&self, token: &str) -> Self {
         Self { token: None, released: Some(token.to_owned()), ..self.clone() }
@@ -84,7 +84,7 @@ pub struct Observed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Precondition {
     /// The object must not exist.
-    Nothing,
+    Absent,
     /// The object must have this `ETag`.
     Etag(String),
 }
@@ -115,7 +115,7 @@ impl Watch {
     /// Decides the next step. `now` is the monotonic time after the read.
     pub fn observe(&mut self, observed: Option<&Observed>, now: Duration) -> Step {
         let Some(Observed { etag, state }) = observed else {
-            return Step::Acquire { precondition: Precondition::Nothing, fence: 1 };
+            return Step::Acquire { precondition: Precondition::Absent, fence: 1 };
         };
         let precondition = Precondition::Etag(etag.clone());
         let next = Step::Acquire { precondition: precondition.clone(), fence: state.fence.saturating_add(1) };
@@ -155,7 +155,7 @@ mod tests {
         Observed { etag: etag.into(), state }
     }
 
-    fn take(etag: &str, fence: u64) -> Step {
+    fn acquire_step(etag: &str, fence: u64) -> Step {
         Step::Acquire { precondition: Precondition::Etag(etag.into()), fence }
     }
 
@@ -164,11 +164,11 @@ mod tests {
         let mut watch = Watch::new("a");
         assert_eq!(
             watch.observe(None, secs(0)),
-            Step::Acquire { precondition: Precondition::Nothing, fence: 1 }
+            Step::Acquire { precondition: Precondition::Absent, fence: 1 }
         );
-        assert_eq!(watch.observe(Some(&observed("e", None, 7)), secs(0)), take("e", 8));
-        // Our write succeeded without a response: it is confirmed, and the fence does not increase.
-        assert_eq!(watch.observe(Some(&observed("e", Some("a"), 7)), secs(0)), take("e", 7));
+        assert_eq!(watch.observe(Some(&observed("e", None, 7)), secs(0)), acquire_step("e", 8));
+        // Our write succeeded without a response: it is confirmed, and the fencing token does not increase.
+        assert_eq!(watch.observe(Some(&observed("e", Some("a"), 7)), secs(0)), acquire_step("e", 7));
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(watch.observe(Some(&held), secs(110)), Step::Wait { until: secs(111) });
         let renewed = observed("f", Some("b"), 3);
         assert_eq!(watch.observe(Some(&renewed), secs(111)), Step::Wait { until: secs(122) });
-        assert_eq!(watch.observe(Some(&renewed), secs(122)), take("f", 4));
+        assert_eq!(watch.observe(Some(&renewed), secs(122)), acquire_step("f", 4));
         assert!(holds_until(secs(111), secs(10)) < secs(122));
     }
 

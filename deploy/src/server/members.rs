@@ -27,8 +27,8 @@ pub(super) struct Members {
     names: Vec<String>,
     own_index: usize,
     addresses: Vec<Address>,
-    /// The founder's address, with its port.
-    registrar: String,
+    /// The `HOST:PORT` at which the other members register.
+    founder_address: String,
     admin_token: Secret,
 }
 
@@ -61,9 +61,9 @@ impl Members {
         );
         let admin_token = secret("HAYLOFT_ADMIN_TOKEN")?
             .with_context(|| format!("{VARIABLE} needs the same HAYLOFT_ADMIN_TOKEN on every member"))?;
-        let (registrar, admin_token) =
+        let (founder_address, admin_token) =
             (addresses[0].with_default_port(port), Secret::new(admin_token.expose().trim()));
-        Ok(Some(Self { names, own_index, addresses, registrar, admin_token }))
+        Ok(Some(Self { names, own_index, addresses, founder_address, admin_token }))
     }
 
     pub(super) fn own_name(&self) -> &str {
@@ -74,7 +74,7 @@ impl Members {
         self.own_index == 0
     }
 
-    fn seed(&self, name: &str) -> [u8; 16] {
+    fn join_token_seed(&self, name: &str) -> [u8; 16] {
         let digest = Sha256::digest(["hayloft member token", name, self.admin_token.expose()].join("\n"));
         std::array::from_fn(|at| digest[at])
     }
@@ -103,7 +103,7 @@ impl Members {
         let info = self.roster_at(&self.addresses[0], settings).await?;
         let roster = Roster::decode(&BASE64.decode(info.roster.context("that cluster has no roster")?)?)?;
         let token =
-            Token::new(self.seed(self.own_name()), roster.authority().root, vec![self.registrar.clone()]);
+            Token::new(self.join_token_seed(self.own_name()), roster.authority().root, vec![self.founder_address.clone()]);
         ensure!(
             roster.invitation(token.key().id()).is_some(),
             "{} has not invited {} yet",
@@ -132,7 +132,7 @@ impl Members {
                     key_file.exists(),
                     "{name} cannot be invited without the recovery key. Run `hayloft invite {name} --gateway`, and start it with that token"
                 );
-                machines::invite_member(client, name, &self.registrar, &key_file, self.seed(name)).await?;
+                machines::invite_member(client, name, &self.founder_address, &key_file, self.join_token_seed(name)).await?;
             }
             expected.extend(machine.is_none_or(|machine| !machine.removed).then(|| name.clone()));
         }

@@ -38,7 +38,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Dura
 /// A "Waiting" message is printed after every this many failed attempts.
 const REPORT_EVERY: u32 = 20;
 /// How long a restarted server waits for provisioning before it opens the S3 port anyway. A disconnected site cannot create keys or
-/// buckets, but can still serve offline reads.
+/// buckets, but can still serve reads from its local replicas.
 const MAX_S3_OPEN_DELAY: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);

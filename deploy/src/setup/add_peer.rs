@@ -1,6 +1,6 @@
-//! `hayloft add-peer`: gives this machine's daemons another address to dial.
+//! `hayloft add-peer`: adds a bootstrap peer to the configuration of this machine's daemons.
 //!
-//! It needs no credentials, because an address grants nothing: the daemons accept only members of their cluster.
+//! It needs no credentials, because listing an address grants it no access: the daemons accept only members of their cluster.
 
 use super::config;
 use super::files::{self, Files};

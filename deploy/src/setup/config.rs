@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
-/// Whether this is the package's file, unedited.
+/// Whether `text` is the unedited default configuration that the Debian package installs.
 pub(super) fn is_packaged(kind: Kind, text: &str) -> bool {
     text == if kind == Kind::Storage { PACKAGED_STORAGE } else { PACKAGED_GATEWAY }
 }
@@ -51,13 +51,13 @@ impl Storage<'_> {
             format!("[\n{}\n]", self.data.iter().zip(self.nodes).map(entry).collect::<Vec<_>>().join("\n"))
         };
         // A witness gets no recovery points, because they would fill the spool in which it buffers blocks during an outage.
-        let points = if self.is_witness { "" } else { "recovery_points = true\n" };
+        let recovery_points_line = if self.is_witness { "" } else { "recovery_points = true\n" };
         [
             "# Storage node. You may edit this file. Every key: /usr/share/doc/hayloft/storage.example.toml",
             &path_line("metadata_dir", &paths.metadata_dir()),
             &format!("data_dir = {data_dir}"),
             &path_line("roster_file", &paths.roster(Kind::Storage)),
-            points,
+            recovery_points_line,
             &format!("rpc_bind_addr = {}", string(self.rpc)),
             "# Where other members dial this node. Those that cannot reach it there use a bridge.",
             &public_addr,

@@ -131,15 +131,15 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
     let is_edited = write_files(&gateway, &mut files, roster)?;
     outcome.changes.extend(files.commit());
     let needs_restart = is_edited || gateway.info.gateway_id != id;
-    let is_unit = !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
+    let can_restart_service = !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
     let is_restarted = needs_restart
-        && is_unit
+        && can_restart_service
         && services::restart(&gateway.paths, Kind::Gateway, &mut outcome).await? == Started::Yes;
     describe(options, &gateway, needs_restart && !is_restarted, &mut outcome);
     Ok(outcome)
 }
 
-/// The cluster's roster, or else an empty one, with the key that signs it.
+/// Returns the cluster's roster, or a new empty one, and the recovery key that signs it.
 fn with_recovery_key(
     options: &InitOptions,
     known: Option<&Roster>,
@@ -298,8 +298,8 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
         .context("the cluster has no roster yet: run `hayloft init --existing` first")?;
     let mut outcome = Outcome::default();
     if !roster.is_secret_retired() {
-        let obstacles = obstacles(&gateway, roster).await?;
-        let lines: Vec<_> = obstacles.iter().map(|obstacle| printable(obstacle)).collect();
+        let blockers = retirement_blockers(&gateway, roster).await?;
+        let lines: Vec<_> = blockers.iter().map(|blocker| printable(blocker)).collect();
         anyhow::ensure!(
             lines.is_empty(),
             "the secret is still needed, so nothing was changed:\n  {}",
@@ -341,23 +341,23 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
 }
 
 /// Lists the members that retiring the secret would disconnect, each with a remedy.
-async fn obstacles(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<String>> {
-    let mut obstacles = Vec::new();
+async fn retirement_blockers(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<String>> {
+    let mut blockers = Vec::new();
     for user in &gateway.info.using_secret {
         let (name, id) = (&user.hostname, user.id.short());
-        obstacles.push(if user.is_gateway {
+        blockers.push(if user.is_gateway {
             format!("the gateway on {name} ({id}) uses it: restart that gateway, after `hayloft init --existing` has run on its machine")
         } else {
             format!("node {name} ({id}) is not in the roster: run `hayloft init --existing` again")
         });
     }
-    if gateway.config.roster_file.is_none() && obstacles.is_empty() {
-        obstacles.push("this gateway has no roster_file: run `hayloft init --existing` again".into());
+    if gateway.config.roster_file.is_none() && blockers.is_empty() {
+        blockers.push("this gateway has no roster_file: run `hayloft init --existing` again".into());
     }
     for node in gateway.import(roster).await? {
-        obstacles.push(format!(
+        blockers.push(format!(
             "node {node} has not confirmed the roster: bring it back, or remove it with `hayloft remove`"
         ));
     }
-    Ok(obstacles)
+    Ok(blockers)
 }

@@ -130,17 +130,17 @@ pub(super) fn check(
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
     let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
-    let placement =
-        Placement { root: &root.real, unmounted, is_sandboxed, user: files.users.planned_node(paths) };
+    let constraints =
+        AccessConstraints { root: &root.real, unmounted, is_sandboxed, user: files.users.planned_node(paths) };
     if paths.meta.is_some() {
-        placement.check(&metadata)?;
+        constraints.check(&metadata)?;
         check_directory(&metadata, paths, exists(&paths.key(Kind::Storage))?)?;
     }
     let mut used = Vec::new();
     for dir in &dirs {
         let data_dir = ResolvedDir::of(dir.clone())?;
         let is_below = |area: &&str| data_dir.real.starts_with(root.real.join(area));
-        placement.check(&data_dir)?;
+        constraints.check(&data_dir)?;
         if let Some(other) = checked.iter().chain([&metadata]).find(|other| other.overlaps(&data_dir)) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
@@ -206,14 +206,14 @@ fn stored_bytes(dir: &Path) -> std::io::Result<u64> {
 }
 
 /// The mounts, sandboxing and service user that determine whether the storage node can access a directory.
-struct Placement<'a> {
+struct AccessConstraints<'a> {
     root: &'a Path,
     unmounted: Vec<PathBuf>,
     is_sandboxed: bool,
     user: Option<User>,
 }
 
-impl Placement<'_> {
+impl AccessConstraints<'_> {
     fn check(&self, resolved: &ResolvedDir) -> anyhow::Result<()> {
         let ResolvedDir { dir, real, .. } = resolved;
         if let Some(mount) = self.unmounted.iter().find(|mount| real.starts_with(mount)) {

@@ -49,7 +49,7 @@ pub(super) fn exists(path: &Path) -> Result<bool, FileError> {
 /// The owner and mode of a file.
 #[derive(Clone, Copy)]
 pub(super) enum Access {
-    /// The daemon's group reads it, and only root changes it.
+    /// Readable by the daemon's group, and writable only by root.
     Config(Kind),
     /// Owned by the daemon's user, and private to it.
     State(Kind),
@@ -143,7 +143,7 @@ impl Files {
     fn create_dir(&mut self, dir: &Path, mode: u32) -> Result<(), FileError> {
         DirBuilder::new().mode(mode).create(dir).map_err(failed("create", dir))?;
         self.created.push(dir.to_owned());
-        // The umask may have removed rights that the services need.
+        // The umask may have removed permissions that the services need.
         fs::set_permissions(dir, Permissions::from_mode(mode))
             .and_then(|()| sync_parent(dir))
             .map_err(failed("create", dir))
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_command_changes_a_machine() {
+    fn concurrent_setup_commands_fail_as_busy() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), &Instance::default()).unwrap();
         let (mut first, mut second) = (Files::lock(&paths).unwrap(), Files::lock(&paths).unwrap());

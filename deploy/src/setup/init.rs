@@ -103,10 +103,10 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
     let address = installer.address();
     let mut plan = installer.plan(BOTH_DAEMONS, &[])?;
     adopt::refuse_for_new_cluster(plan.used_disks())?;
-    let mut numbers = Vec::new();
+    let mut node_numbers = Vec::new();
     if let Some(disks) = &mut plan.disks {
-        numbers = redundant::choose(options.redundant, disks.dirs.len(), installer)?;
-        disks.nodes.clone_from(&numbers);
+        node_numbers = redundant::choose(options.redundant, disks.dirs.len(), installer)?;
+        disks.nodes.clone_from(&node_numbers);
     }
     let saved = if let Some(roster) = installer.machine.roster.clone() {
         installer.make_keys(&plan)?;
@@ -121,19 +121,19 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
         let zone = options.zone.clone().unwrap_or_else(|| name.clone());
         let grant = Grant { name, zone, storage: true, gateway: true, witness: false };
         let mut keys = keys.public();
-        if !numbers.is_empty() {
+        if !node_numbers.is_empty() {
             keys.node = Some(key.disk_node_key(1)?.id());
         }
         let roster = Roster::new(key.authority())
             .signed(&Statement::Add(grant.clone(), keys), &key.root_key())?
             .signed(&Statement::RetireSecret, &key.root_key())?;
-        let mut roster = redundant::enrol(roster, &grant, &numbers, &key)?;
+        let mut roster = redundant::enrol(roster, &grant, &node_numbers, &key)?;
         roster = roster.signed(&roster.signature_requirement(), &key.root_key())?;
         if !options.no_encryption {
             roster = roster.with_new_key(&key, FIRST_GENERATION, &*Env::real().entropy)?;
         }
         let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
-        redundant::write_nodes(installer, &numbers, &key, &saved)?;
+        redundant::write_nodes(installer, &node_numbers, &key, &saved)?;
         saved
     };
     let member = installer.machine.node.id().and_then(|id| saved.roster.member(id));
@@ -182,7 +182,7 @@ fn pending_text(capacity: u64, plan_for: Option<u16>) -> String {
     plan_for.map_or_else(|| capacity.to_string(), |nodes| format!("{capacity} {nodes}"))
 }
 
-/// Keeps a corrected `--capacity` or `--plan-for` for the run that applies the first layout.
+/// Updates the pending layout's file if a repeated `init` changed `--capacity` or `--plan-for`, so that later runs use the new values.
 fn save_pending(installer: &mut Installer<'_>, text: &str) -> anyhow::Result<()> {
     let file = installer.machine.paths.first_layout();
     if files::read_text(&file)?.as_deref() != Some(text) {

@@ -40,7 +40,7 @@ pub(super) const PENDING_GATEWAY: &str = "The new gateway is pending: it gets no
 
 /// A node that was set up: the result of its RPC port's reachability test, and the disks that it adopted.
 struct NewNode {
-    verified: Option<String>,
+    reachable_addr: Option<String>,
     lan: Option<SocketAddr>,
     adopted: Vec<UsedDisk>,
 }
@@ -49,17 +49,17 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     let token = read_token(options)?;
     let mut installer = Installer::open(&options.machine)?;
     let machine = &installer.machine;
-    let is_own = machine.roster.as_ref().map(|roster| token.is_for(roster.authority().root));
+    let is_same_cluster = machine.roster.as_ref().map(|roster| token.is_for(roster.authority().root));
     // An explicit new instance name means that the user wants another member, even if this machine is already in that cluster.
-    let is_intended = is_own.unwrap_or(options.machine.instance.name().is_some());
-    if !is_intended && let Some(other) = installer.neighbours.in_cluster_of(&token) {
+    let is_instance_intended = is_same_cluster.unwrap_or(options.machine.instance.name().is_some());
+    if !is_instance_intended && let Some(other) = installer.neighbours.in_cluster_of(&token) {
         anyhow::bail!(
             "the token is for the cluster of the instance {other}: repeat this command with --instance {other}"
         );
     }
     if let Some(roster) = &machine.roster {
         anyhow::ensure!(
-            is_own == Some(true),
+            is_same_cluster == Some(true),
             "this machine belongs to cluster {} as {}, but the token is for another cluster. To be in both, add --instance with a new name. {}",
             roster.authority().cluster,
             machine.name(),
@@ -172,14 +172,14 @@ async fn admit(
         installer.files.keep();
     }
     let joined = result.map_err(|error| add_recovery_advice(error, options, &installer.machine))?;
-    let verified = match test {
+    let reachable_addr = match test {
         Some(test) => test.verified().await,
         None => None,
     };
     let lan = network::lan_address(bind, &offer.address).await;
     // Use a loopback address only if all peers are local, because a node refuses to announce one to other machines.
     let is_local = peers.iter().all(|peer| network::is_loopback(peer));
-    let mut found = verified.clone().into_iter().chain(lan.map(|lan| lan.to_string()));
+    let mut found = reachable_addr.clone().into_iter().chain(lan.map(|lan| lan.to_string()));
     let public_addr = address.or_else(|| found.find(|address| is_local || !network::is_loopback(address)));
     if plan.capacity().is_some() {
         files::remove(&installer.machine.paths.first_layout())?;
@@ -188,7 +188,7 @@ async fn admit(
     let membership = Membership { saved: &joined.saved, zone: &grant.zone, public_addr, peers: &peers };
     installer.write(&plan, &membership)?;
     installer.outcome.capacity = capacity;
-    Ok(plan.capacity().map(|_| NewNode { verified, lan, adopted: plan.used_disks().to_vec() }))
+    Ok(plan.capacity().map(|_| NewNode { reachable_addr, lan, adopted: plan.used_disks().to_vec() }))
 }
 
 /// Selects the daemons to set up. When an interrupted join is resumed, selects those that the cluster already admitted.
@@ -298,8 +298,8 @@ fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bo
         }
     } else if outcome.capacity.is_some() {
         outcome.add_line(match outcome.encryption {
-            // The roster does not record whether all blocks of a converted cluster have been encrypted.
-            Some(EncryptionState::On | EncryptionState::Rotating) if machine.roster.as_ref().is_some_and(was_converted) => {
+            // The roster does not record whether all blocks written before encryption was enabled have been encrypted.
+            Some(EncryptionState::On | EncryptionState::Rotating) if machine.roster.as_ref().is_some_and(was_created_unencrypted) => {
                 "This machine has no key. Once `hayloft encrypt` has finished, it sees names, sizes and times, but no contents."
             }
             Some(EncryptionState::On | EncryptionState::Rotating) => {
@@ -331,7 +331,7 @@ fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bo
     }
 }
 
-fn was_converted(roster: &Roster) -> bool {
+fn was_created_unencrypted(roster: &Roster) -> bool {
     let mut statements = roster.entries().filter_map(Entry::statement);
     statements.any(|statement| matches!(statement, Statement::NewKey(new) if new.state.oldest == PLAINTEXT))
 }
@@ -340,9 +340,9 @@ fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
     let (given, port) = (installer.address(), installer.ports.rpc.port());
     let (file, outcome) = (installer.machine.paths.config(Kind::Storage), &mut installer.outcome);
     let local_host = new_node.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
-    outcome.reachable = Some(new_node.verified.is_some());
+    outcome.reachable = Some(new_node.reachable_addr.is_some());
     let is_bridge = outcome.capacity.is_none();
-    match (&new_node.verified, given) {
+    match (&new_node.reachable_addr, given) {
         (Some(address), _) if is_bridge && network::is_private(address) => outcome.warn(format!(
             "this bridge is reachable at {address}, which other sites cannot dial: set rpc_public_addr in {} to its public \
              address, and restart the node",
@@ -369,7 +369,7 @@ fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
             ));
         }
     }
-    if is_bridge && new_node.verified.is_none() {
+    if is_bridge && new_node.reachable_addr.is_none() {
         outcome.warn(format!(
             "a bridge is useful only if the other members can connect to it: open TCP port {port}"
         ));

@@ -15,7 +15,7 @@ struct MemoryStore {
     /// This many of the next writes fail to connect.
     connect_failures: u64,
     /// Whether the store supports long polling, as Hayloft does.
-    can_wait: bool,
+    supports_long_poll: bool,
 }
 
 #[derive(Clone, Default)]
@@ -34,7 +34,7 @@ impl Object for SharedStore {
 
     async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
         let changed = async {
-            let is_waiting = |memory: &MemoryStore| memory.can_wait && memory.stored.as_ref() == Some(known);
+            let is_waiting = |memory: &MemoryStore| memory.supports_long_poll && memory.stored.as_ref() == Some(known);
             while is_waiting(&self.0.lock()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -62,7 +62,7 @@ impl Object for SharedStore {
         }
         let current_etag = memory.stored.as_ref().map(|stored| stored.etag.clone());
         let is_precondition_met = match precondition {
-            Precondition::Nothing => current_etag.is_none(),
+            Precondition::Absent => current_etag.is_none(),
             Precondition::Etag(etag) => current_etag.as_ref() == Some(etag),
         };
         if !is_precondition_met {
@@ -139,7 +139,7 @@ async fn expired_lock_is_taken_over_and_renewal_reports_the_loss() {
 #[tokio::test(start_paused = true)]
 async fn long_polling_acquires_a_released_lock_immediately() {
     let (env, object) = (env(), SharedStore::default());
-    object.0.lock().can_wait = true;
+    object.0.lock().supports_long_poll = true;
     let client = || async {
         let lock = lock(&env, &object);
         let held = lock.acquire(&request(None)).await.unwrap().unwrap();
@@ -154,7 +154,7 @@ async fn long_polling_acquires_a_released_lock_immediately() {
 #[tokio::test(start_paused = true)]
 async fn long_polling_respects_the_timeout_and_the_lease() {
     let (env, object) = (env(), SharedStore::default());
-    object.0.lock().can_wait = true;
+    object.0.lock().supports_long_poll = true;
     let (first, second) = (lock(&env, &object), lock(&env, &object));
     first.acquire(&request(None)).await.unwrap().unwrap();
     assert_eq!(second.acquire(&request(Some(5))).await.unwrap(), None);
