@@ -1,7 +1,7 @@
 //! Offline reads: without a quorum, a bucket that allows it is read from the reachable replicas (`deploy/docs/offline-reads.md`).
 //!
 //! Each port has a second handler for this, over a second [`Gateway`] with its own caches and a store that refuses every write. A
-//! request is authenticated, authorized and answered entirely by one of the two, so stale records never reach the ordinary one.
+//! request is authenticated, authorized and answered entirely by one of the two, so stale records never reach the normal handler.
 
 use crate::data::{Gateway, OfflineReads};
 use crate::http::body::{RequestBody, ResponseBody};
@@ -20,12 +20,12 @@ use std::time::Duration;
 const STALE: &str = "x-hayloft-stale";
 /// How long a quorum check is cached, and how often a waiting read repeats it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A write is refused only if there is still no quorum after this long. A node may be back before the gateway has dialled it again.
+/// A write is refused only if there is still no quorum after this long. The delay lets the gateway reconnect to a node that has just recovered.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A handler whose requests are about buckets.
+/// A handler that can tell which bucket a request addresses.
 pub(crate) trait BucketHandler: Handler {
-    /// The name of the bucket that a request is about.
+    /// The name of the bucket that a request addresses.
     fn bucket_name(&self, request: &Parts) -> Option<String>;
 
     /// The response to a write that is refused for lack of a quorum. `None` if this port takes no writes.

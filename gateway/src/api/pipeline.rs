@@ -26,13 +26,13 @@ pub trait Api: Send + Sync + 'static {
     /// The API's own error type.
     type Failure: From<PipelineError> + std::fmt::Display + Send;
 
-    /// Finds the operation.
+    /// Routes the request to an operation.
     fn find(&self, head: &Head) -> Result<Self::Operation, Self::Failure>;
 
     /// The operation's name in metrics.
     fn name(operation: &Self::Operation) -> &'static str;
 
-    /// The name of the bucket that a request is about.
+    /// The name of the bucket that a request addresses.
     fn bucket(&self, host: &str, path: &str) -> Option<String>;
 
     /// Authorizes and runs the operation. The future is boxed by hand, for the reason given at [`Handler`].
@@ -124,7 +124,7 @@ impl<A: Api> Pipeline<A> {
         Self { api, gateway, env, auth }
     }
 
-    /// The name of the bucket that a request is about.
+    /// The name of the bucket that a request addresses.
     pub(crate) fn bucket(&self, request: &Parts) -> Option<String> {
         self.api.bucket(&host_of(request), request.uri.path())
     }

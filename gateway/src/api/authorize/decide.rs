@@ -24,11 +24,11 @@ pub(super) fn all_actions(
         }
         Ok(combined)
     };
-    let if_new = ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
+    let create_only_values = ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
     match decide(values) {
         // The caller may be allowed to create objects but not to overwrite them. Evaluate again as if the request had
         // `If-None-Match: *`, so that clients that never send this header still work with such a key.
-        Err(_) if request.overwrites() => decide(if_new).map(|_| AccessDecision::AllowCreateOnly),
+        Err(_) if request.overwrites() => decide(create_only_values).map(|_| AccessDecision::AllowCreateOnly),
         decided => decided,
     }
 }
@@ -44,15 +44,15 @@ pub(super) fn allows(
     evaluate_action(access, values.request, action, object, &evaluation).0 == AccessDecision::Allow
 }
 
-/// Whether anything could allow the action, whatever the object and the condition values are.
+/// Whether the action could be allowed for some object and some condition values.
 pub(super) fn could_allow(access: &CallerAccess, request: &AccessRequest, action: Action) -> bool {
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
     request.requester.is_operator()
-        || (session(request).is_none_or(|policy| policy.could_allow(&query))
+        || (session_policy(request).is_none_or(|policy| policy.could_allow(&query))
             && (action.right.is_in(access.permissions) || access.rules.could_allow(&query)))
 }
 
-pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
+pub(super) fn session_policy(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
     request.requester.caller.session.as_deref().and_then(SessionScope::policy)
 }
 
@@ -67,14 +67,14 @@ pub(super) fn evaluate_action(
         return (AccessDecision::Allow, None);
     }
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
-    if let Some(policy) = session(request) {
+    if let Some(policy) = session_policy(request) {
         let requested_name = &access.bucket.name;
         // A denial applies under every name of the bucket; otherwise an alias would bypass it.
         let is_denied = |name: &String| {
             name != requested_name && policy.evaluate(name, &query, evaluation) == Verdict::Denied
         };
         if policy.evaluate(requested_name, &query, evaluation) != Verdict::Allowed
-            || names(access, request).any(is_denied)
+            || bucket_aliases(access, request).any(is_denied)
         {
             return (AccessDecision::Deny, None);
         }
@@ -93,7 +93,7 @@ pub(super) fn evaluate_action(
 }
 
 /// The bucket's global aliases, and those that are local to the caller's key.
-pub(super) fn names<'a>(
+pub(super) fn bucket_aliases<'a>(
     access: &'a CallerAccess,
     request: &'a AccessRequest,
 ) -> impl Iterator<Item = &'a String> {

@@ -102,8 +102,8 @@ impl<'a> Probe<'a> {
         PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
     }
 
-    fn simulated_values<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> SimulatedValues<'f> {
-        SimulatedValues { request: &self.request, sample, if_new, unknown: RefCell::default() }
+    fn simulated_values<'f>(&'f self, sample: Option<&'f str>, create_only: bool) -> SimulatedValues<'f> {
+        SimulatedValues { request: &self.request, sample, create_only, unknown: RefCell::default() }
     }
 
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
@@ -148,15 +148,15 @@ impl<'a> Probe<'a> {
         let attempt = |create_only: bool| {
             let simulated_values = self.simulated_values(region.sample.as_deref(), create_only);
             let allowed = |assumption| match self.evaluate(&simulated_values, assumption) {
-                (AccessDecision::Allow, basis) => basis,
+                (AccessDecision::Allow, grant_source) => grant_source,
                 _ => None,
             };
             let best = allowed(Assumption::BestCase)?;
-            let (basis, conditions) = match allowed(Assumption::WorstCase) {
-                Some(basis) => (basis, Vec::new()),
+            let (grant_source, conditions) = match allowed(Assumption::WorstCase) {
+                Some(grant_source) => (grant_source, Vec::new()),
                 None => (best, simulated_values.unknown.take().into_iter().collect()),
             };
-            let source = match basis {
+            let source = match grant_source {
                 GrantSource::KeyRights => AccessSource::KeyRights,
                 GrantSource::Policy => AccessSource::Policy,
                 GrantSource::BucketAcl => AccessSource::Acl,
@@ -188,7 +188,7 @@ struct SimulatedValues<'a> {
     request: &'a AccessRequest,
     /// The object's key, or the listing's prefix.
     sample: Option<&'a str>,
-    if_new: bool,
+    create_only: bool,
     /// The unknown condition keys that the policy used.
     unknown: RefCell<BTreeSet<String>>,
 }
@@ -199,7 +199,7 @@ impl PolicyContext for SimulatedValues<'_> {
         let value = match condition_key {
             ConditionKey::Prefix => self.sample.filter(|_| is_listing(action.name)),
             ConditionKey::ObjectCreationOperation => (action == PUT).then_some("true"),
-            ConditionKey::Header("if-none-match") => self.if_new.then_some("*"),
+            ConditionKey::Header("if-none-match") => self.create_only.then_some("*"),
             _ => {
                 return ConditionValues {
                     request: self.request,

@@ -100,7 +100,7 @@ async fn copy_source_values(
         found => found,
     };
     let aliases = match &found {
-        Ok(access) => decide::names(access, request).collect(),
+        Ok(access) => decide::bucket_aliases(access, request).collect(),
         // Ignore these errors here. They are reported later, when the read of the source is authorized.
         Err(NotAuthorized::Denied { .. } | NotAuthorized::Failed(DomainError::NoSuchBucket { .. })) => {
             Vec::new()
@@ -111,7 +111,7 @@ async fn copy_source_values(
     Ok(names.flat_map(|name| [format!("{name}/{key}"), format!("/{name}/{key}")]).collect())
 }
 
-/// Authorizes one of many requests to a bucket that [`admit`] has found.
+/// Authorizes one entry of a batch, reusing the bucket that [`admit`] looked up.
 pub async fn authorize_in(
     gateway: &Gateway,
     admitted: &Admitted,
@@ -131,13 +131,13 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
         let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
         let allows =
             |policy: &Policy| policy.evaluate(&request.bucket, &query, &evaluation) == Verdict::Allowed;
-        query.key.is_some() && decide::session(request).is_none_or(allows)
+        query.key.is_some() && decide::session_policy(request).is_none_or(allows)
     };
     let mut actions = std::iter::once(&request.action).chain(&request.extra_actions);
     actions.find(|action| !is_allowed(action)).map_or(Ok(()), |action| Err(request.denied(*action)))
 }
 
-/// A bucket in which a request could be allowed. It grants no access.
+/// The bucket of a request that passed the pre-check in [`admit`]. Unlike a [`Permit`], this grants no access.
 #[derive(Debug)]
 pub struct Admitted(CallerAccess);
 
@@ -256,10 +256,10 @@ impl Decision {
         ConditionValues { request, version: self.version, existing_tags: &self.existing_tags, assumed: None }
     }
 
-    /// Whether a policy asks for the object's tags. As in S3, they don't count for a write that replaces the object.
+    /// Whether a policy has a condition on the object's tags. As in S3, existing tags are ignored for a write that replaces the object.
     fn needs_tags(&self, request: &AccessRequest) -> bool {
         (self.access.rules.uses_object_tags()
-            || decide::session(request).is_some_and(Policy::needs_object_tags))
+            || decide::session_policy(request).is_some_and(Policy::needs_object_tags))
             && request.object.is_some()
             && request.action.name != "s3:PutObject"
     }

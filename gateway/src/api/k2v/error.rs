@@ -22,7 +22,7 @@ pub struct K2vFailure {
     pub status: u16,
     pub code: &'static str,
     pub message: String,
-    /// The item's causality token, where the item was read.
+    /// The item's causality token, if the item was read.
     pub token: Option<String>,
 }
 

@@ -16,7 +16,7 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> K2vResult<T> {
     serde_json::from_slice(body).map_err(|e| K2vFailure::invalid(format!("invalid JSON body: {e}")))
 }
 
-/// Serializes a response.
+/// Serializes a response into a buffer with an initial capacity of `size` bytes.
 pub fn write<T: Serialize>(value: &T, size: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(size);
     // Writing these types into memory can't fail.
@@ -26,8 +26,8 @@ pub fn write<T: Serialize>(value: &T, size: usize) -> Vec<u8> {
 
 /// A base64 value. A deletion needs an explicit `null`.
 fn value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
-    struct Text;
-    impl<'de> Visitor<'de> for Text {
+    struct Base64Visitor;
+    impl<'de> Visitor<'de> for Base64Visitor {
         type Value = Option<Bytes>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,10 +53,10 @@ fn value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D:
             deserializer.deserialize_str(self)
         }
     }
-    deserializer.deserialize_option(Text)
+    deserializer.deserialize_option(Base64Visitor)
 }
 
-/// An item of an InsertBatch.
+/// An item of an InsertBatch: partition key, sort key, causality token and value.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchItem {

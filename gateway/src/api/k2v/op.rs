@@ -1,4 +1,4 @@
-//! The K2V operations. Each parses its parameters, calls `data` and responds.
+//! The K2V operations. Each parses its parameters, calls the `data` layer and responds.
 
 use super::accept::{self, Format};
 use super::error::{K2vFailure, K2vResult, TOKEN};
@@ -74,12 +74,12 @@ fn json_response(body: Bytes) -> Response<ResponseBody> {
     typed_response("application/json", body)
 }
 
-/// Returns an item in the negotiated format.
+/// Returns an item in the negotiated format. Raw format needs exactly one value or tombstone; a tombstone gives 204.
 fn item_response(item: Claimed<Item>, format: Format) -> OpResult {
     let token = item.get().context().to_token();
     let values = item.get().values();
-    let single = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
-    let mut response = match (format, single) {
+    let single_is_value = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
+    let mut response = match (format, single_is_value) {
         (Format::Raw, None) => {
             let text = "the item has several concurrent values: accept application/json to read them";
             return Err(K2vFailure { token: Some(token), ..K2vFailure::new(409, "Conflict", text) });

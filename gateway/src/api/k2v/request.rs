@@ -56,7 +56,7 @@ impl K2vRequest {
             .ok_or_else(|| K2vFailure::invalid(format!("the header `{name}` is not a valid length")))
     }
 
-    /// Reads the body, at most `max` bytes, and verifies it; `memory_factor` as in [`crate::data::Items::receive`].
+    /// Reads and verifies a body of at most `max` bytes, reserving `memory_factor` times its size ([`crate::data::Items::receive`]).
     pub(super) async fn receive(
         &mut self,
         gateway: &Gateway,

@@ -96,8 +96,8 @@ pub fn route(method: &Method, target: &Target, query: &Query) -> K2vResult<Opera
         return Err(K2vFailure::invalid(text));
     }
     let operation = match target.partition_key {
-        Some(_) => item(method, query),
-        None => bucket(method, query),
+        Some(_) => item_operation(method, query),
+        None => bucket_operation(method, query),
     };
     let operation = operation.ok_or_else(|| {
         let text = format!("{method} is not allowed for this path and query");
@@ -112,7 +112,7 @@ pub fn route(method: &Method, target: &Target, query: &Query) -> K2vResult<Opera
     }
 }
 
-fn item(method: &Method, query: &Query) -> Option<Operation> {
+fn item_operation(method: &Method, query: &Query) -> Option<Operation> {
     match method.as_str() {
         "GET" if query.has("causality_token") => Some(Operation::PollItem),
         "GET" => Some(Operation::ReadItem),
@@ -123,7 +123,7 @@ fn item(method: &Method, query: &Query) -> Option<Operation> {
     }
 }
 
-fn bucket(method: &Method, query: &Query) -> Option<Operation> {
+fn bucket_operation(method: &Method, query: &Query) -> Option<Operation> {
     match method.as_str() {
         "GET" => Some(Operation::ReadIndex),
         "SEARCH" => Some(Operation::ReadBatch),

@@ -61,7 +61,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// What a request's body, or a copy's source, adds to the authorization.
+/// Authorization input that comes from the request body or from the source object of a copy.
 #[derive(Debug, Default)]
 pub enum Document {
     #[default]
@@ -129,7 +129,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
     Ok(request)
 }
 
-/// The action that replaces `action` where a version or a snapshot is named.
+/// The versioned variant of `action`, required when a request names a version or a snapshot.
 pub fn on_version(action: Action) -> Action {
     let name = match action.name {
         "s3:DeleteObject" => "s3:DeleteObjectVersion",

@@ -59,7 +59,7 @@ pub fn kind_name(kind: ChecksumKind) -> &'static str {
     }
 }
 
-/// `x-amz-checksum-type`, in any case: some SDKs write it in lower case.
+/// Parses `x-amz-checksum-type` case-insensitively, because some SDKs write it in lower case.
 pub fn kind_header(headers: &HeaderMap) -> S3Result<Option<ChecksumKind>> {
     let Some(value) = headers.get("x-amz-checksum-type") else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
@@ -99,7 +99,7 @@ pub struct BodyChecksum {
 }
 
 /// Reads `x-amz-checksum-*`, `x-amz-trailer` and `x-amz-sdk-checksum-algorithm` of a request with a body.
-/// `trailers`: whether its encoding has trailers.
+/// `trailers` is true if the body's encoding supports trailers.
 pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
     let sdk_choice = sdk_algorithm(headers)?;
     let in_header = header_value(headers)?;
@@ -179,7 +179,6 @@ pub fn header_value(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, 
 fn declared_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<ChecksumAlgorithm>> {
     let mut values = headers.get_all("x-amz-trailer").iter();
     let Some(value) = values.next() else {
-        // The encoding allows trailers, but none is declared.
         return Ok(None);
     };
     let text = value.to_str().unwrap_or_default().trim().to_ascii_lowercase();

@@ -1,6 +1,6 @@
 //! The server-side encryption headers of requests and responses.
 //!
-//! Errors never repeat a customer's key, and no type here can print one.
+//! Errors never echo a customer's key, and no type here can print one.
 
 use super::error::{Code, S3Error, S3Result};
 use super::headers::text_of;
@@ -21,14 +21,14 @@ const METHOD: &str = "x-amz-server-side-encryption";
 const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const CONTEXT: &str = "x-amz-server-side-encryption-context";
 const BUCKET_KEY: &str = "x-amz-server-side-encryption-bucket-key-enabled";
-/// The algorithm, the key and its MD5 digest.
+/// The names of the three SSE-C headers: algorithm, key, and MD5 digest of the key.
 type KeyHeaders = [&'static str; 3];
-const CUSTOMER: KeyHeaders = [
+const CUSTOMER_KEY_HEADERS: KeyHeaders = [
     "x-amz-server-side-encryption-customer-algorithm",
     "x-amz-server-side-encryption-customer-key",
     "x-amz-server-side-encryption-customer-key-md5",
 ];
-const SOURCE: KeyHeaders = [
+const SOURCE_KEY_HEADERS: KeyHeaders = [
     "x-amz-copy-source-server-side-encryption-customer-algorithm",
     "x-amz-copy-source-server-side-encryption-customer-key",
     "x-amz-copy-source-server-side-encryption-customer-key-md5",
@@ -43,12 +43,12 @@ const MAX_CONTEXT: usize = 2048;
 pub(super) fn is_known(header: &str) -> bool {
     [METHOD, KMS_KEY, CONTEXT, BUCKET_KEY]
         .iter()
-        .chain(&CUSTOMER)
-        .chain(&SOURCE)
+        .chain(&CUSTOMER_KEY_HEADERS)
+        .chain(&SOURCE_KEY_HEADERS)
         .any(|known| *known == header)
 }
 
-/// An SSE-C key, with the digest that responses repeat.
+/// An SSE-C key, with the digest that responses echo.
 #[derive(Clone)]
 struct ProvidedKey {
     key: CustomerKey,
@@ -70,7 +70,7 @@ impl Requested {
     /// loopback.
     pub(super) fn of(operation: &Operation, headers: &HeaderMap, is_confidential: bool) -> S3Result<Self> {
         let mut requested = Self::default();
-        let is_relevant = |name: &str| name.starts_with(METHOD) || SOURCE.contains(&name);
+        let is_relevant = |name: &str| name.starts_with(METHOD) || SOURCE_KEY_HEADERS.contains(&name);
         if !headers.keys().any(|name| is_relevant(name.as_str())) {
             return Ok(requested);
         }
@@ -88,9 +88,9 @@ impl Requested {
             _ if operation.creates().is_some() => {}
             _ => return Ok(requested),
         }
-        requested.customer = parse_customer_key(headers, CUSTOMER)?;
+        requested.customer = parse_customer_key(headers, CUSTOMER_KEY_HEADERS)?;
         if matches!(operation.name, "CopyObject" | "UploadPartCopy") {
-            requested.source = parse_customer_key(headers, SOURCE)?;
+            requested.source = parse_customer_key(headers, SOURCE_KEY_HEADERS)?;
         }
         if let (Some(method), Some(_)) = (&requested.method, &requested.customer) {
             let text = "A customer-provided key cannot be combined with another encryption method.";
@@ -100,7 +100,7 @@ impl Requested {
             let text = "Requests with a customer-provided key (SSE-C) must be made over a secure connection. Use HTTPS, and \
                         replace the key: it was sent in plaintext. A reverse proxy must be listed in trusted_proxies and send \
                         X-Forwarded-Proto.";
-            return Err(S3Error::argument(CUSTOMER[1], "", text));
+            return Err(S3Error::argument(CUSTOMER_KEY_HEADERS[1], "", text));
         }
         Ok(requested)
     }
@@ -140,7 +140,7 @@ impl Requested {
     }
 
     /// Whether the object has an SSE-C key that the request did not send. Its checksums are then withheld, because they
-    /// confirm a guess of the content.
+    /// could confirm a guess of the content.
     pub(super) fn lacks_key(&self, mode: Option<&Encryption>) -> bool {
         match mode {
             Some(Encryption::Customer(check)) => !self.customer_key().is_some_and(|key| key.matches(check)),
@@ -168,10 +168,10 @@ impl Requested {
         let mut set = |name: &'static str, value: &str| set_header(headers, name, value);
         match &status.mode {
             Some(Encryption::Customer(check)) => {
-                set(CUSTOMER[0], AES256);
+                set(CUSTOMER_KEY_HEADERS[0], AES256);
                 if let Some(provided) = self.customer.as_ref().filter(|provided| provided.key.matches(check))
                 {
-                    set(CUSTOMER[2], &provided.md5);
+                    set(CUSTOMER_KEY_HEADERS[2], &provided.md5);
                 }
             }
             Some(Encryption::Kms(label)) if status.is_encrypted => {
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn a_customer_key_needs_all_its_headers_and_a_confidential_connection() {
         let (key, md5) = (BASE64.encode([7; 32]), BASE64.encode(Md5::digest([7; 32])));
-        for (operation, names) in [("GetObject", CUSTOMER), ("UploadPart", CUSTOMER), ("CopyObject", SOURCE)]
+        for (operation, names) in [("GetObject", CUSTOMER_KEY_HEADERS), ("UploadPart", CUSTOMER_KEY_HEADERS), ("CopyObject", SOURCE_KEY_HEADERS)]
         {
             let headers = [(names[0], AES256), (names[1], key.as_str()), (names[2], md5.as_str())];
             let requested = parse(operation, &headers, true).unwrap();

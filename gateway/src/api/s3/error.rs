@@ -143,7 +143,7 @@ impl S3Error {
         self
     }
 
-    /// 501 for an unsupported or unknown feature. It is named, so that the user can leave it out.
+    /// 501 for an unsupported or unknown feature. The message names the feature, so that the user can retry without it.
     pub fn not_implemented(what: impl std::fmt::Display) -> Self {
         Self::new(Code::NotImplemented, format!("This server does not implement {what}; nothing was done."))
     }

@@ -135,7 +135,7 @@ impl Record {
             Dialect::Minio => ("2.0", "minio:s3"),
         };
         let is_minio = source.dialect == Dialect::Minio;
-        let or_service = |value: &str| {
+        let or_aws_service = |value: &str| {
             if !is_minio && value.is_empty() && cause.address.is_empty() { AWS_SERVICE } else { value }
                 .to_owned()
         };
@@ -159,9 +159,9 @@ impl Record {
                 bucket,
                 object: ObjectEntity::default(),
             },
-            user_identity: Identity { principal_id: or_service(&cause.access_key) },
+            user_identity: Identity { principal_id: or_aws_service(&cause.access_key) },
             request_parameters: RequestParameters {
-                address: or_service(&cause.address),
+                address: or_aws_service(&cause.address),
                 principal_id,
                 region: is_minio.then(|| source.region.to_owned()),
             },
@@ -217,8 +217,8 @@ fn minio_name(name: &str) -> String {
 }
 
 impl Message {
-    /// Adds MinIO's `contentType` and `userMetadata`, unless the event's version no longer exists. They are read from the object,
-    /// so that writes need not store them twice. One round trip. Fails only if a retry may succeed.
+    /// Adds MinIO's `contentType` and `userMetadata`, unless the event's version no longer exists. Both are read from the object (one round trip),
+    /// so that the change feed need not store a copy. Fails only if a retry may succeed.
     pub async fn add_metadata(
         &mut self,
         gateway: &Gateway,
@@ -243,8 +243,8 @@ impl Message {
         let is_same_write = head.stamp == event.stamp || head.version.modified_ms <= event.time_ms;
         if is_same_write && head.version.etag == change.etag {
             // HEAD shows the user metadata of an SSE-C object only to the holder of its key.
-            let is_locked = head.verified_key().is_err();
-            let headers = head.metadata().headers().filter(|(name, _)| !is_locked || *name == "content-type");
+            let needs_customer_key = head.verified_key().is_err();
+            let headers = head.metadata().headers().filter(|(name, _)| !needs_customer_key || *name == "content-type");
             object.user_metadata =
                 headers.map(|(name, value)| (minio_name(name), value.to_owned())).collect();
             let content_type =

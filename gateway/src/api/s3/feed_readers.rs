@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Limits on a shared reader's history. It always keeps its last batch.
 const RECENT_BATCHES: usize = 64;
 const RECENT_EVENTS: usize = 2000;
-/// Events handed to a listener at once, which bounds what a slow client buffers. Events with the same date are never split.
+/// Events per chunk sent to a listener; bounds a slow client's buffer. Events with the same timestamp (`date`) are never split.
 const CHUNK_EVENTS: usize = 64;
 /// How many lagging listeners may buffer a whole batch while they send it. Any others re-read the rest of their batch.
 const MAX_HELD_BATCHES: usize = 64;
@@ -69,7 +69,7 @@ impl FeedReaders {
             return shared;
         }
         all.retain(|_, shared| shared.strong_count() > 0);
-        let recent = watch::Sender::new(Recent::new(opened));
+        let recent = watch::Sender::new(RecentBatches::new(opened));
         let (mut reader, publisher) = (feed.reader(shard, opened), recent.clone());
         let task = self.env.spawn("feed reader", async move {
             loop {
@@ -97,7 +97,7 @@ async fn read(reader: &mut Reader) -> Batch {
 
 /// The reader shared by a shard's listeners. Its task is aborted when the last listener leaves.
 struct SharedReader {
-    recent: watch::Sender<Recent>,
+    recent: watch::Sender<RecentBatches>,
     task: TaskHandle,
 }
 
@@ -108,7 +108,7 @@ impl Drop for SharedReader {
 }
 
 /// The consecutive batches that follow the cursor `start`.
-struct Recent {
+struct RecentBatches {
     start: Cursor,
     batches: VecDeque<Arc<Batch>>,
     /// The last gap that moved the cursor back, as happens when the nodes are restored from a snapshot. It affects all listeners.
@@ -123,7 +123,7 @@ enum Lookup {
     NotBuffered,
 }
 
-impl Recent {
+impl RecentBatches {
     fn new(start: Cursor) -> Self {
         Self { start, batches: VecDeque::new(), rewind: None }
     }
@@ -164,7 +164,7 @@ struct Follower {
     cursor: Cursor,
     filter: Arc<EventFilter>,
     shared: Arc<SharedReader>,
-    /// The last [`Recent::rewind`] that the listener knows of.
+    /// The last [`RecentBatches::rewind`] that the listener knows of.
     rewind: Option<Arc<Batch>>,
     /// The client's cursor lies beyond the end of the feed. The listener then uses a private reader, which reports this as a gap.
     is_ahead: bool,
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_gap_that_moves_the_cursor_back_is_reported_to_a_listener_that_is_ahead() {
-        let mut recent = Recent::new(at(0));
+        let mut recent = RecentBatches::new(at(0));
         recent.push(batch([90], 100));
         let rewind = Batch { gap: Some(Gap { from: 100, to: 100 }), ..batch([], 50) };
         recent.push(rewind.clone());
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_cursor_before_the_buffered_batches_needs_its_own_reader() {
-        let mut recent = Recent::new(at(0));
+        let mut recent = RecentBatches::new(at(0));
         assert!(matches!(recent.after(at(0)), Lookup::NotYet));
         for end in [1000, 2000, 3000] {
             recent.push(batch(end - 999..=end, end));

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
 /// The limit on bytes of field values before the file, as in S3.
-const MAX_VALUES: usize = 20 << 10;
+const MAX_FIELD_BYTES: usize = 20 << 10;
 /// The limit on all bytes before the file's content, which are read before authentication.
 const MAX_PREAMBLE: usize = 32 << 10;
 /// Fields that are headers of PutObject, besides those that begin with `x-amz-`.
@@ -103,7 +103,7 @@ pub(super) async fn unpack(
     request.headers = headers_of(&fields, &request.headers)?;
     request.payload = Payload::Unsigned;
     *request.body.get_mut() =
-        file.map(|piece| piece.map_err(|error| ReadError::Broken(error.to_string()))).boxed();
+        file.map(|chunk| chunk.map_err(|error| ReadError::Broken(error.to_string()))).boxed();
     Ok(Reply {
         fields,
         bucket: request.bucket.clone(),
@@ -112,7 +112,7 @@ pub(super) async fn unpack(
     })
 }
 
-/// Reads the fields, and returns them with the file. The parser buffers all its input, so the limit applies to that input.
+/// Reads the fields, and returns them with the file. `MAX_PREAMBLE` is enforced on the raw body, because the parser buffers all that it reads.
 async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields, Field<'static>)> {
     let allowance = Arc::new(AtomicUsize::new(MAX_PREAMBLE));
     let mut parsing = pin!(read_fields(Multipart::new(limit_reads(body, allowance.clone()), boundary)));
@@ -135,13 +135,13 @@ fn limit_reads(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBod
         }
         if rest.is_empty() {
             match ready!(body.poll_next_unpin(task)) {
-                Some(Ok(piece)) => rest = piece,
+                Some(Ok(chunk)) => rest = chunk,
                 end => return Poll::Ready(end),
             }
         }
-        let piece = rest.split_to(rest.len().min(remaining));
-        allowance.store(remaining - piece.len(), Ordering::Relaxed);
-        Poll::Ready(Some(Ok(piece)))
+        let chunk = rest.split_to(rest.len().min(remaining));
+        allowance.store(remaining - chunk.len(), Ordering::Relaxed);
+        Poll::Ready(Some(Ok(chunk)))
     };
     stream::poll_fn(next).boxed()
 }
@@ -170,7 +170,7 @@ async fn read_fields(mut parts: Multipart<'static>) -> S3Result<(Fields, Field<'
     let mut total = 0;
     for (_, value) in &mut fields {
         total += value.len() + value.matches("${filename}").count() * file_name.len();
-        if total > MAX_VALUES {
+        if total > MAX_FIELD_BYTES {
             return Err(too_long());
         }
         *value = value.replace("${filename}", file_name);
@@ -215,12 +215,12 @@ impl Reply {
         let mut location =
             format!("{}/{}", self.url.trim_end_matches('/'), percent::encode(&self.key, false));
         let mut body = ResponseBody::Empty;
-        let next = field(&self.fields, "success_action_redirect").or_else(|| field(&self.fields, "redirect"));
-        head.status = match (next, field(&self.fields, "success_action_status")) {
-            (Some(next), _) if next.starts_with("http://") || next.starts_with("https://") => {
-                let separator = if next.contains('?') { '&' } else { '?' };
+        let redirect = field(&self.fields, "success_action_redirect").or_else(|| field(&self.fields, "redirect"));
+        head.status = match (redirect, field(&self.fields, "success_action_status")) {
+            (Some(redirect), _) if redirect.starts_with("http://") || redirect.starts_with("https://") => {
+                let separator = if redirect.contains('?') { '&' } else { '?' };
                 let (bucket, key) = (percent::encode(&self.bucket, true), percent::encode(&self.key, true));
-                location = format!("{next}{separator}bucket={bucket}&key={key}&etag=%22{etag}%22");
+                location = format!("{redirect}{separator}bucket={bucket}&key={key}&etag=%22{etag}%22");
                 StatusCode::SEE_OTHER
             }
             (_, Some("200")) => StatusCode::OK,
@@ -243,28 +243,28 @@ impl Reply {
 mod tests {
     use super::*;
 
-    /// `start`, then `piece` forever, and a count of the bytes read.
-    fn endless(start: &'static str, piece: Vec<u8>) -> (RequestBody, Arc<AtomicUsize>) {
+    /// Returns a body of `start` followed by endless copies of `chunk`, and a counter of the bytes read.
+    fn endless(start: &'static str, chunk: Vec<u8>) -> (RequestBody, Arc<AtomicUsize>) {
         let bytes_read = Arc::new(AtomicUsize::new(0));
         let counter = bytes_read.clone();
-        let pieces = stream::iter([Bytes::from(start)]).chain(stream::repeat(Bytes::from(piece)));
-        let count = move |piece: Bytes| {
-            counter.fetch_add(piece.len(), Ordering::Relaxed);
-            Ok(piece)
+        let chunks = stream::iter([Bytes::from(start)]).chain(stream::repeat(Bytes::from(chunk)));
+        let count = move |chunk: Bytes| {
+            counter.fetch_add(chunk.len(), Ordering::Relaxed);
+            Ok(chunk)
         };
-        (pieces.map(count).boxed(), bytes_read)
+        (chunks.map(count).boxed(), bytes_read)
     }
 
     #[tokio::test]
     async fn no_more_than_the_limit_is_read_before_the_file() {
         let ignored = b"--B\r\nContent-Disposition: form-data; name=\"x-ignore-a\"\r\n\r\n\r\n".to_vec();
-        for (start, piece) in [
+        for (start, chunk) in [
             ("", vec![b'a'; 1000]),
             ("--B\r\nContent-Disposition: ", vec![b'a'; 1000]),
             ("--B\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n", vec![b'a'; 1000]),
             ("", ignored),
         ] {
-            let (body, bytes_read) = endless(start, piece);
+            let (body, bytes_read) = endless(start, chunk);
             let error = read_preamble(body, "B".into()).await.err().unwrap();
             assert_eq!(error.code, Code::MaxPostPreDataLengthExceeded, "{start}");
             assert!(bytes_read.load(Ordering::Relaxed) <= MAX_PREAMBLE + 1000, "{start}");

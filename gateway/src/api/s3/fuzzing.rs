@@ -47,11 +47,11 @@ pub fn presigned_query(bytes: &[u8]) {
     presigned::hoisted(&mut query);
     for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::HEAD] {
         for level in [Level::Service, Level::Bucket, Level::Object] {
-            if let Ok(row) = route(&method, level, &query, &HeaderMap::new()) {
+            if let Ok(routed) = route(&method, level, &query, &HeaderMap::new()) {
                 let is_read = method == Method::GET || method == Method::HEAD;
                 let ignored = |v: &str| is_read || !v.is_empty();
                 assert!(
-                    query.iter().all(|(name, value)| row.operation.has_param(name) || ignored(value)),
+                    query.iter().all(|(name, value)| routed.operation.has_param(name) || ignored(value)),
                     "a sub-resource is ignored"
                 );
             }
@@ -61,7 +61,7 @@ pub fn presigned_query(bytes: &[u8]) {
 
 /// The aws-chunked encoding. The first byte selects the variant, the second the read size.
 pub fn chunked_body(bytes: &[u8]) {
-    let [kind, piece, rest @ ..] = bytes else { return };
+    let [kind, read_size, rest @ ..] = bytes else { return };
     let length = 1000;
     let signer = || {
         let credential = Credential::parse("k/20130524/r/s3/aws4_request")?;
@@ -72,7 +72,7 @@ pub fn chunked_body(bytes: &[u8]) {
     let trailers = (kind & 2 == 2).then(|| vec!["x-amz-checksum-crc32".to_owned()]);
     let mut decoder = ChunkDecoder::new(signer, trailers, length);
     let mut decoded = 0;
-    for part in rest.chunks(usize::from(*piece).max(1)) {
+    for part in rest.chunks(usize::from(*read_size).max(1)) {
         let mut input = Bytes::copy_from_slice(part);
         loop {
             match decoder.decode(&mut input) {
@@ -88,7 +88,7 @@ pub fn chunked_body(bytes: &[u8]) {
     }
 }
 
-/// The bodies in XML.
+/// XML request bodies.
 pub fn xml_bodies(bytes: &[u8]) {
     let _ = xml::parse(bytes);
     if let Ok(delete) = xml::parse_delete(bytes) {

@@ -8,7 +8,7 @@ use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// The content headers that are stored with an object and returned verbatim.
-const CONTENT: [&str; 6] = [
+const CONTENT_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -31,7 +31,7 @@ pub const BUCKET_ID: &str = "x-hayloft-bucket-id";
 /// The groups that an ACL can name.
 pub const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 pub const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
-/// The type of an object that was stored without one.
+/// The content type of an object that was stored without one.
 pub const DEFAULT_TYPE: &str = "binary/octet-stream";
 
 /// The headers to store with an object.
@@ -42,7 +42,7 @@ pub fn to_store(headers: &HeaderMap) -> S3Result<ObjectMetadata> {
 /// As [`to_store`], with another limit for the user's metadata.
 pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<ObjectMetadata> {
     let mut out = Vec::new();
-    for name in CONTENT {
+    for name in CONTENT_HEADERS {
         if let Some(value) = joined(headers, name)? {
             let value = if name == "content-encoding" { without_aws_chunked(&value) } else { value };
             if !value.is_empty() {
@@ -53,19 +53,19 @@ pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<Obj
     if let Some(location) = redirect(headers)? {
         out.push((REDIRECT.to_owned(), location));
     }
-    let mut metadata = 0;
+    let mut metadata_bytes = 0;
     let mut names: Vec<&HeaderName> =
         headers.keys().filter(|n| n.as_str().starts_with("x-amz-meta-")).collect();
     names.sort_unstable_by_key(|n| n.as_str());
     for name in names {
         let value = joined(headers, name.as_str())?.unwrap_or_default();
-        metadata += name.as_str().len() - "x-amz-meta-".len() + value.len();
+        metadata_bytes += name.as_str().len() - "x-amz-meta-".len() + value.len();
         out.push((name.as_str().to_owned(), value));
     }
-    if metadata > max_metadata {
+    if metadata_bytes > max_metadata {
         let text = "Your metadata headers exceed the maximum allowed metadata size";
         return Err(S3Error::new(Code::MetadataTooLarge, text)
-            .with("Size", metadata.to_string())
+            .with("Size", metadata_bytes.to_string())
             .with("MaxSizeAllowed", max_metadata.to_string()));
     }
     Ok(ObjectMetadata::from_headers(out))
@@ -116,7 +116,7 @@ pub fn set_on_response(metadata: &ObjectMetadata, query: &Query, out: &mut Heade
             out.insert(name, value);
         }
     }
-    for name in CONTENT {
+    for name in CONTENT_HEADERS {
         let requested = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
         let Some((parameter, text)) = requested else { continue };
         let value = HeaderValue::from_bytes(text.as_bytes())

@@ -4,7 +4,7 @@
 //! operation. Only the operation reads object data. Unsupported features that would change the result are rejected with an error that names
 //! them ([`route`], [`strict`]).
 //!
-//! The crate s3s (0.14.1) is not used. It only reads the system clock, ignores parameters and headers that its model lacks, trusts unsigned
+//! The crate s3s (0.14.1) is not used. It has no injectable clock, ignores parameters and headers that its model lacks, trusts unsigned
 //! headers, and cannot verify K2V signatures. After working around that, it would only provide the XML of about twenty small documents.
 
 pub mod actions;
@@ -113,8 +113,8 @@ impl S3 {
     }
 }
 
-/// A routed request.
 pub struct RoutedRequest {
+    /// The matching entry of the operation table.
     row: &'static Row,
     target: Target,
     /// The request headers merged with those in a presigned URL's query. `None` if the query has none.

@@ -15,7 +15,7 @@ pub enum Level {
 pub enum RequiredAuth {
     /// Any key: no existing bucket is involved.
     Key,
-    /// The signer of a form, which is then authorized as a PutObject.
+    /// The signature in a POST form identifies the caller. The request is then authorized as a PutObject.
     Form,
     /// Keys with this right on the bucket, and callers its policy allows.
     Right(Right),
@@ -49,7 +49,7 @@ pub static LIST_OBJECTS: Operation =
     Operation::implied("ListObjectsV2", Level::Bucket, "s3:ListBucket", Right::Read);
 
 impl Operation {
-    /// An operation that is only authorized, never routed.
+    /// Describes an operation that another request implies. It is used only for authorization, never for routing.
     const fn implied(name: &'static str, level: Level, action: &'static str, right: Right) -> Self {
         let caller = RequiredAuth::Right(right);
         Self {
@@ -79,7 +79,7 @@ impl Operation {
         self.level == Level::Bucket && ["PUT", "DELETE"].contains(&self.method)
     }
 
-    /// For the event log: what an operation that changes a bucket did, as a sentence without its subject.
+    /// Describes a bucket change for the event log, without the actor: `created the bucket "photos" with CreateBucket`.
     pub fn describe_change(&self, bucket: &str) -> String {
         let verb = match (self.name, self.method) {
             ("CreateBucket", _) => "created",

@@ -32,7 +32,7 @@ const fn unsupported_except(
     UnsupportedHeader { header, no_op_values }
 }
 
-/// Storage options. `strict` exempts the supported storage classes, and the encryption headers that exist today.
+/// Storage options. Despite these patterns, `strict::check` accepts the supported storage classes and the known encryption headers.
 const STORAGE_OPTIONS: &[UnsupportedHeader] = &[
     unsupported("x-amz-object-lock-event-*"),
     unsupported("x-amz-server-side-encryption*"),
@@ -50,7 +50,7 @@ const ETAG_CONDITIONS: &[UnsupportedHeader] = &[unsupported("if-match"), unsuppo
 const IF_NONE_MATCH: &[UnsupportedHeader] = &[unsupported("if-none-match")];
 /// Preconditions that S3 defines for directory buckets.
 const DIRECTORY_BUCKET_CONDITIONS: &[UnsupportedHeader] = &[unsupported("x-amz-if-match-*")];
-/// Objects are never archived, so none has a restore status.
+/// `RestoreStatus` is accepted as a no-op, because objects are never archived.
 const ATTRIBUTES: &[UnsupportedHeader] =
     &[unsupported_except("x-amz-optional-object-attributes", &["RestoreStatus"])];
 const NEW_BUCKET: &[UnsupportedHeader] = &[

@@ -50,7 +50,7 @@ pub struct S3Request {
 }
 
 impl S3Request {
-    /// The signing key. Fails if the request has none.
+    /// The access key that signed the request. Fails if there is none.
     pub fn key(&self) -> S3Result<&Arc<KeyRow>> {
         self.requester.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
     }
@@ -86,7 +86,7 @@ impl S3Request {
     }
 
     /// The page size from the query parameter `name`, capped at 1,000.
-    pub fn page(&self, name: &str) -> S3Result<usize> {
+    pub fn page_size(&self, name: &str) -> S3Result<usize> {
         let requested = self.number(name)?.unwrap_or(MAX_LIST_PAGE as u64);
         if requested > u64::from(i32::MAX as u32) {
             let text = self.query.get(name).unwrap_or_default();
@@ -159,7 +159,7 @@ impl S3Request {
         matches!(self.payload, Payload::Chunked { trailers: true, .. })
     }
 
-    /// The checks for an object's or part's data. Does not read the body.
+    /// The length, MD5 and checksum to verify an object's or part's data against. Does not read the body.
     pub fn checks(&self) -> S3Result<(BodyChecks, Option<TrailerSink>)> {
         let length = self.declared_length()?;
         // With HTTP chunked encoding, the length is known only at the end.
@@ -212,13 +212,13 @@ impl S3Request {
         let payload = std::mem::replace(&mut self.payload, Payload::Unsigned);
         let mut body = payload::verified(raw, payload, length.unwrap_or_default(), sum.trailer);
         let mut data = Vec::new();
-        while let Some(piece) = body.next().await {
-            let piece = piece.map_err(DomainError::Body)?;
-            if data.len() + piece.len() > limit {
+        while let Some(chunk) = body.next().await {
+            let chunk = chunk.map_err(DomainError::Body)?;
+            if data.len() + chunk.len() > limit {
                 return Err(too_large(limit));
             }
-            gateway.reserve_body_memory(body_memory, data.len() + piece.len()).await?;
-            data.extend_from_slice(&piece);
+            gateway.reserve_body_memory(body_memory, data.len() + chunk.len()).await?;
+            data.extend_from_slice(&chunk);
         }
         if md5.is_some_and(|expected| Md5::digest(&data)[..] != expected) {
             return Err(DomainError::BadDigest.into());
@@ -247,9 +247,9 @@ fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
         if has_ended {
             return std::task::Poll::Ready(None);
         }
-        let next = body.poll_next_unpin(task).map(|piece| {
-            received += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
-            match piece {
+        let next = body.poll_next_unpin(task).map(|chunk| {
+            received += chunk.iter().flatten().map(|chunk| chunk.len() as u64).sum::<u64>();
+            match chunk {
                 _ if received > *sizes.end() => {
                     size_error(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
                 }
@@ -257,7 +257,7 @@ fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
                     BodyFault::BelowLimit,
                     "Your proposed upload is smaller than the minimum allowed size",
                 ),
-                piece => piece,
+                chunk => chunk,
             }
         });
         has_ended = matches!(next, std::task::Poll::Ready(None | Some(Err(_))));

@@ -12,7 +12,7 @@ use crate::http::query::Query;
 use http::header::ALLOW;
 use http::{HeaderMap, Method};
 
-/// The parameter that selects the listen call. Clients repeat it for each event name.
+/// The parameter that selects ListenBucketNotification. Clients repeat it for each event name.
 const EVENTS: &str = "events";
 
 /// Finds the operation. `query` must not include the parameters of a presigned URL.
@@ -35,7 +35,7 @@ pub(super) fn route(
     }
     let row = candidates
         .find(|row| is_selected(&row.operation, query, headers))
-        .ok_or_else(|| unknown(method, query))?;
+        .ok_or_else(|| unsupported_query(method, query))?;
     let only_reads = [Method::GET, Method::HEAD].contains(method);
     for (name, value) in query.iter() {
         if row.operation.has_param(name) {
@@ -72,7 +72,7 @@ fn wrong_method(method: &Method, level: Level) -> S3Error {
 }
 
 /// The error for a supported method and level with an unsupported query.
-fn unknown(method: &Method, query: &Query) -> S3Error {
+fn unsupported_query(method: &Method, query: &Query) -> S3Error {
     let name = query.iter().next().map_or("no sub-resource", |parameter| parameter.0);
     S3Error::not_implemented(format_args!("{method} requests of this kind with `{name}`"))
 }

@@ -19,9 +19,9 @@ use std::sync::Arc;
 const MAX_BODY: usize = 64 << 10;
 const OWNER_FULL_CONTROL: &str = "bucket-owner-full-control";
 const OWNER_READ: &str = "bucket-owner-read";
-const USER: &str =
+const USER_GRANTEE_TAG: &str =
     "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\"";
-const GROUP: &str = "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"Group\"";
+const GROUP_GRANTEE_TAG: &str = "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"Group\"";
 /// Headers that grant one permission each.
 const GRANTS: [(&str, Permission); 5] = [
     ("x-amz-grant-full-control", Permission::FullControl),
@@ -95,7 +95,7 @@ fn of_grants(owner: &str, grants: Vec<Grant>) -> S3Result<AccessList> {
     Ok(AccessList::of_grants(owner, grants))
 }
 
-/// The ACL in a document.
+/// Parses the ACL in an `AccessControlPolicy` XML document.
 fn of_document(bytes: &[u8], owner: &str) -> S3Result<AccessList> {
     let malformed = |text: &str| S3Error::new(Code::MalformedACLError, text);
     let root = xml::parse(bytes).map_err(|error| malformed(&error.to_string()))?;
@@ -152,9 +152,9 @@ fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
 /// The guest gets full control of the object only if the bucket's ACL grants it write access. Otherwise, a guest that a policy
 /// only allows to upload could also read its uploads.
 async fn guest_acl(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
-    let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
+    let bucket_acl = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
     let mut grants = Vec::new();
-    if of_bucket.is_some_and(|acl| acl.canned.allows(Permission::Write, Some(id))) {
+    if bucket_acl.is_some_and(|acl| acl.canned.allows(Permission::Write, Some(id))) {
         grants.push(Grant { to: Grantee::Key(id.to_owned()), allows: Permission::FullControl });
     }
     grants.push(Grant { to: Grantee::BucketOwner, allows });
@@ -269,18 +269,18 @@ async fn response(
     for Grant { to, allows } in grants {
         xml.open("Grant");
         match &to {
-            Grantee::AllUsers => xml.raw_open(GROUP).text("URI", ALL_USERS),
-            Grantee::Keys => xml.raw_open(GROUP).text("URI", AUTHENTICATED_USERS),
+            Grantee::AllUsers => xml.raw_open(GROUP_GRANTEE_TAG).text("URI", ALL_USERS),
+            Grantee::Keys => xml.raw_open(GROUP_GRANTEE_TAG).text("URI", AUTHENTICATED_USERS),
             Grantee::BucketOwner => {
-                xml.raw_open(USER).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
+                xml.raw_open(USER_GRANTEE_TAG).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
             }
             Grantee::Key(id) if *id == owner.id => {
-                xml.raw_open(USER).text("ID", id).text("DisplayName", &owner.name)
+                xml.raw_open(USER_GRANTEE_TAG).text("ID", id).text("DisplayName", &owner.name)
             }
             Grantee::Key(id) => {
                 let key = cx.gateway.find(id).await.map_err(AuthError::Lookup)?;
                 let name = key.as_ref().map(|key| key.name.value.as_str());
-                xml.raw_open(USER).text("ID", id).optional("DisplayName", name)
+                xml.raw_open(USER_GRANTEE_TAG).text("ID", id).optional("DisplayName", name)
             }
         };
         xml.close("Grantee").text("Permission", allows.name()).close("Grant");
@@ -310,7 +310,7 @@ pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> 
     Ok(response)
 }
 
-/// The ACL to set, from the headers or the body.
+/// The ACL to set, from the headers or the body. Despite its name, the stored field `Acl::canned` can also hold explicit grants.
 async fn requested_acl(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
     let body = cx.read_xml(MAX_BODY, false).await?;
     let acl = match of_request(&cx.request.headers, owner)? {
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn headers() {
+    fn acls_are_parsed_from_headers() {
         assert_eq!(parse(&[]), Ok(None));
         assert!(parsed_as(parse(&[("x-amz-acl", "public-read")]), "public-read"));
         assert!(parsed_as(parse(&[("x-amz-acl", "bucket-owner-full-control")]), "private"));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn documents() {
+    fn acls_are_parsed_from_xml() {
         let list = |grants: &str| {
             let text = format!(
                 "<AccessControlPolicy><Owner><ID>me</ID></Owner><AccessControlList>{grants}</AccessControlList></AccessControlPolicy>"

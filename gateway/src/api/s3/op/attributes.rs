@@ -10,7 +10,7 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use std::sync::Arc;
 
 const HEADER: &str = "x-amz-object-attributes";
-const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
+const ATTRIBUTE_NAMES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
 /// A page of parts: the marker and the limit.
 struct Page {
@@ -29,12 +29,12 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         let text = "The x-amz-object-attributes header specifying the attributes to be retrieved is either missing or empty";
         return Err(S3Error::invalid_request(text));
     }
-    if let Some(unknown) = requested.iter().find(|a| !KNOWN.contains(*a)) {
+    if let Some(unknown) = requested.iter().find(|a| !ATTRIBUTE_NAMES.contains(*a)) {
         return Err(S3Error::argument(HEADER, unknown, "Invalid attribute name specified."));
     }
     let page = Page {
-        after: number(&cx, "x-amz-part-number-marker")?.unwrap_or(0),
-        max: number(&cx, "x-amz-max-parts")?
+        after: numeric_header(&cx, "x-amz-part-number-marker")?.unwrap_or(0),
+        max: numeric_header(&cx, "x-amz-max-parts")?
             .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
     };
     let head = cx.unlocked_head(&bucket, None).await?;
@@ -44,7 +44,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     Ok(response)
 }
 
-fn number(cx: &Context, name: &str) -> S3Result<Option<u64>> {
+fn numeric_header(cx: &Context, name: &str) -> S3Result<Option<u64>> {
     let Some(text) = cx.request.header(name)? else { return Ok(None) };
     let number = text.parse().map_err(|_| S3Error::argument(name, text, "Expecting a whole number."))?;
     Ok(Some(number))

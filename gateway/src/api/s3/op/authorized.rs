@@ -1,4 +1,4 @@
-//! An S3 request that has been authorized: the only argument from which an operation can run.
+//! Authorizes an S3 request and builds the [`Context`] that every operation requires.
 //!
 //! [`Context`] has private fields and one constructor, which authorizes the request. Bodies that affect the decision are parsed here, and the
 //! operation gets them from the context, so it runs exactly what was authorized.
@@ -21,13 +21,13 @@ use hayloft_common::schema::setting::{TagSet, Tagging};
 use http::{HeaderMap, HeaderValue, header};
 use std::sync::Arc;
 
-/// Longest body of DeleteObjects: 1,000 keys, each byte of which may be a reference such as `&#x10;`.
+/// Longest body of DeleteObjects: 1,000 keys, each byte of which may be an XML character reference such as `&#x10;`.
 const MAX_DELETE_BODY: usize = 8 << 20;
 /// The maximum body size of the other operations whose body affects authorization, such as PutObjectTagging.
 const MAX_BODY: usize = 64 << 10;
 /// The policy evaluation budget for all entries of one DeleteObjects.
 const MAX_BATCH_STEPS: usize = 64 * MAX_STEPS;
-/// GET operations that a snapshot lacks: it has one version of each object, no uploads and no events.
+/// GET operations that snapshots do not support: a snapshot has one version of each object, no uploads and no events.
 const NOT_IN_SNAPSHOTS: [&str; 4] =
     ["ListenBucketNotification", "ListObjectVersions", "ListMultipartUploads", "ListParts"];
 
@@ -42,7 +42,7 @@ pub(in crate::api::s3) struct Context {
     pub(super) access: Option<CallerAccess>,
     /// The time of the snapshot that is read instead of the bucket.
     pub(super) snapshot: Option<u64>,
-    /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries have their own.
+    /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries each have a permit.
     permit: Option<Arc<Permit>>,
     document: Document,
     /// Why the body of CreateBucket is invalid. It is reported only to callers who pass authorization.
@@ -143,19 +143,19 @@ impl Context {
 
     /// Authenticates and authorizes a long-running read again, as of now, and replaces its permit.
     pub(super) async fn reauthorize(&mut self) -> S3Result<()> {
-        let before = self.permit()?.bucket().clone();
+        let original_bucket = self.permit()?.bucket().clone();
         let requester = &mut self.request.requester;
         requester.now_secs = self.config.polls.env.wall_millis() / 1000;
         requester.caller.refresh(requester.now_secs, self.gateway.as_ref()).await?;
         self.authorize_one().await?;
         let permit = self.permit()?;
-        if permit.bucket().id() == before.id() {
+        if permit.bucket().id() == original_bucket.id() {
             Ok(())
         } else if permit.needs_object_check() {
             Err(self.refusal(permit.denied()))
         } else {
             // The name now belongs to another bucket.
-            Err(self.refusal(DomainError::NoSuchBucket { name: before.name.clone() }.into()))
+            Err(self.refusal(DomainError::NoSuchBucket { name: original_bucket.name.clone() }.into()))
         }
     }
 
@@ -225,7 +225,7 @@ impl Context {
         Ok(())
     }
 
-    /// Authorizes reading the source of a copy, as a GetObject of its own.
+    /// Authorizes reading the source of a copy, as a separate GetObject.
     pub(super) async fn authorize_source(&self, source: &CopySource) -> S3Result<Permit> {
         let call = Call { version: source.version, ..Call::plain(&GET_OBJECT, &source.bucket, &source.key) };
         let requested = actions::access_request(self.request.requester.clone(), call)?;
@@ -258,7 +258,7 @@ impl Context {
         self.permit.as_ref().and_then(|permit| permit.version())
     }
 
-    /// The parsed body of an operation that is authorized by its body.
+    /// The parsed body of an operation whose authorization depends on its body.
     pub(super) fn document(&self) -> &Document {
         &self.document
     }

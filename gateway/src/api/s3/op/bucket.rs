@@ -83,7 +83,7 @@ pub(in crate::api::s3) async fn create(cx: Context) -> S3Result<S3Response> {
 
 /// The settings that CreateBucket asks for, validated and encoded first, so that a refusal leaves no bucket behind.
 async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
-    fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
+    fn encode_setting<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
         Ok((S::NUMBER, encode(setting)?))
     }
 
@@ -93,13 +93,13 @@ async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
         let invalid = || S3Error::argument(OWNERSHIP, name, format!("Invalid {OWNERSHIP} header: {name}"));
         let controls = OwnershipControls::new(ObjectOwnership::named(name).ok_or_else(invalid)?);
         acl::check_ownership(&controls, &canned)?;
-        settings.push(stored(&controls)?);
+        settings.push(encode_setting(&controls)?);
     }
     if canned != AccessList::PRIVATE {
-        settings.push(stored(&Acl { canned })?);
+        settings.push(encode_setting(&Acl { canned })?);
     }
     if !tags.tags.is_empty() {
-        settings.push(stored(&Tagging { set: tags })?);
+        settings.push(encode_setting(&Tagging { set: tags })?);
     }
     Ok(settings)
 }

@@ -23,7 +23,7 @@ impl Context {
         self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
     }
 
-    /// The head of the authorized version, checked against the permit and the request's customer key.
+    /// The head of the authorized version, checked against the permit and unlocked with the request's SSE-C key, if it needs one.
     pub(super) async fn unlocked_head(&self, bucket: &Bucket, part: Option<u16>) -> S3Result<ObjectHead> {
         let mut head = match self.gateway.overlay.head(bucket, self.object_key()?, self.version(), part).await
         {
@@ -155,7 +155,7 @@ pub(super) async fn after_propagation(response: S3Response) -> S3Result<S3Respon
     Ok(response)
 }
 
-/// 200 with a document.
+/// A 200 response with an XML body.
 pub(super) fn xml_response(xml: XmlWriter) -> S3Response {
     typed_response("application/xml", xml.finish())
 }

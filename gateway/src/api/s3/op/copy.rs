@@ -101,14 +101,14 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let mut response = xml_response(xml);
     cx.report_encryption(&mut response, &done.encryption);
     set_new_version(response.headers_mut(), done.version);
-    let written = (done.size, done.modified_ms);
-    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
+    let size_and_mtime = (done.size, done.modified_ms);
+    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
     report_source_version(&cx, &mut response, source_bucket, &head).await?;
     Ok(response)
 }
 
-/// Whether a copy names an algorithm, or its mode differs from the source's. No mode counts as `AES256`.
+/// Whether a copy requests an encryption algorithm, or its encryption mode differs from the source's. An absent mode is treated as `AES256`.
 fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryption>) -> bool {
     let source_mode = source.metadata().encryption();
     cx.encryption.algorithm().is_some()
@@ -177,8 +177,8 @@ mod tests {
     fn a_redirect_is_not_copied() {
         let source = ObjectMetadata::from_headers(vec![("content-type".to_owned(), "a/b".to_owned())]);
         assert_eq!(with_redirect(&source, None), source);
-        let both = with_redirect(&source, Some("/x".into()));
-        assert_eq!(both.headers().count(), 2);
-        assert_eq!(with_redirect(&both, None), source);
+        let redirected = with_redirect(&source, Some("/x".into()));
+        assert_eq!(redirected.headers().count(), 2);
+        assert_eq!(with_redirect(&redirected, None), source);
     }
 }

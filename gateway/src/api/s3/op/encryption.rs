@@ -24,7 +24,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         rule.default
             .get_or_insert(DefaultEncryption { algorithm: SseAlgorithm::Aes256, key_id: String::new() });
     } else {
-        // Any stored default dates from when the disks were declared encrypted, and no longer applies.
+        // The cluster does not encrypt. Ignore any default that was stored while the operator still declared the disks encrypted.
         rule.default = None;
     }
     if rule == EncryptionRule::default() {
@@ -49,7 +49,7 @@ pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Re
 }
 
 impl Context {
-    /// The mode to store with a new object or upload.
+    /// The encryption mode to store with a new object or upload.
     pub(super) async fn encryption_mode(&self, bucket: &Bucket) -> S3Result<Option<Encryption>> {
         let (control, objects) = (&self.gateway.control, &self.gateway.objects);
         self.check_not_blocked(bucket).await?;

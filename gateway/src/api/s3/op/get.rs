@@ -68,8 +68,8 @@ pub async fn read_response(
         let len = bytes.end - bytes.start;
         let mut rest = open.read(bytes).fuse();
         let first = rest.next().await.transpose()?;
-        let pieces = stream::iter(first.map(Ok)).chain(rest.map(|piece| piece.map_err(io::Error::other)));
-        *response.body_mut() = ResponseBody::sized(pieces, len);
+        let chunks = stream::iter(first.map(Ok)).chain(rest.map(|chunk| chunk.map_err(io::Error::other)));
+        *response.body_mut() = ResponseBody::sized(chunks, len);
     }
     Ok(response)
 }
@@ -97,8 +97,8 @@ async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Op
     let Some(rules) = lifecycle::of(&cx.gateway, bucket).await?.filter(|_| is_latest) else {
         return Ok(None);
     };
-    let written = (head.version.size, head.version.modified_ms);
-    Ok(lifecycle::expiry(&rules, cx.object_key()?, written, head.metadata()))
+    let size_and_mtime = (head.version.size, head.version.modified_ms);
+    Ok(lifecycle::expiry(&rules, cx.object_key()?, size_and_mtime, head.metadata()))
 }
 
 /// Validates the parameters, and returns the requested part number.
@@ -112,7 +112,7 @@ fn requested_part(cx: &Context) -> S3Result<Option<u16>> {
     Ok(part)
 }
 
-/// The preconditions of a read.
+/// The preconditions of a read. `prefix` is prepended to the header names, such as `x-amz-copy-source-` for a copy.
 pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditions> {
     let name =
         |end: &'static str| if prefix.is_empty() { Cow::from(end) } else { [prefix, end].concat().into() };
@@ -177,7 +177,7 @@ fn response_head(
     Ok((response, Some(bytes)))
 }
 
-/// The range to send; `None`: everything.
+/// The range to send, or `None` for the whole object.
 fn select_range(
     request_headers: &HeaderMap,
     head: &ObjectHead,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// This header's two values both mean 128 KiB for `STANDARD_IA`. The value is stored anyway, because Terraform's AWS provider waits until it reads
 /// back the value that it sent.
-const MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+const MINIMUM_SIZE_HEADER: &str = "x-amz-transition-default-minimum-object-size";
 const DEFAULT_MINIMUM: &str = "all_storage_classes_128K";
 const VARYING_MINIMUM: &str = "varies_by_storage_class";
 
@@ -25,12 +25,12 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     let mut response = setting::get::<Lifecycle>(cx, bucket, unset).await?;
     // This cached read is up to date, because `setting::get` has just refreshed the cache.
     let varies = gateway.control.settings(id).await?.row.document(TRANSITION_MINIMUM).is_some();
-    set(response.headers_mut(), MINIMUM, if varies { VARYING_MINIMUM } else { DEFAULT_MINIMUM });
+    set(response.headers_mut(), MINIMUM_SIZE_HEADER, if varies { VARYING_MINIMUM } else { DEFAULT_MINIMUM });
     Ok(response)
 }
 
 pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let (minimum, record) = match cx.request.header(MINIMUM)? {
+    let (minimum, record) = match cx.request.header(MINIMUM_SIZE_HEADER)? {
         None | Some(DEFAULT_MINIMUM) => (DEFAULT_MINIMUM, None),
         Some(VARYING_MINIMUM) => (VARYING_MINIMUM, Some(format!("\"{VARYING_MINIMUM}\"").into_bytes())),
         Some(other) => {
@@ -41,7 +41,7 @@ pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     let (gateway, id) = (cx.gateway.clone(), bucket.id());
     let mut response = setting::put_with_defaults(cx, bucket, Lifecycle::assign_rule_ids).await?;
     gateway.control.set_setting(id, TRANSITION_MINIMUM, record).await?;
-    set(response.headers_mut(), MINIMUM, minimum);
+    set(response.headers_mut(), MINIMUM_SIZE_HEADER, minimum);
     Ok(response)
 }
 
@@ -50,20 +50,20 @@ pub(in crate::api::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Re
     setting::delete::<Lifecycle>(cx, bucket).await
 }
 
-/// The bucket's rules, if it has some.
+/// The bucket's lifecycle rules, if any.
 pub(super) async fn of(gateway: &Gateway, bucket: &Bucket) -> S3Result<Option<Lifecycle>> {
     Ok(gateway.control.settings(bucket.id()).await?.get::<Lifecycle>()?)
 }
 
-/// The `x-amz-expiration` value: date and rule. `written` is the object's size and modification time.
+/// The `x-amz-expiration` value: date and rule.
 pub(super) fn expiry(
     rules: &Lifecycle,
     key: &str,
-    written: (u64, u64),
+    (size, modified_ms): (u64, u64),
     metadata: &ObjectMetadata,
 ) -> Option<String> {
     let tags = metadata.tags().tags;
-    let object = LifecycleItem { key, size: written.0, tags: Some(&tags), since_ms: written.1 };
+    let object = LifecycleItem { key, size, tags: Some(&tags), since_ms: modified_ms };
     let (when, rule) = rules.first_to_expire(&object)?;
     let id = percent::encode(rule.id.as_deref().unwrap_or_default(), true);
     Some(format!("expiry-date=\"{}\", rule-id=\"{id}\"", date::http(when)))

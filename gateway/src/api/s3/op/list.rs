@@ -13,27 +13,27 @@ use crate::http::{date, percent};
 use hayloft_common::schema::ObjectVersion;
 use std::sync::Arc;
 
-/// What both versions of ListObjects, and ListMultipartUploads, have in common.
-struct Page {
+/// The query parameters common to listings of objects, versions and multipart uploads.
+struct ListParams {
     prefix: String,
     delimiter: Option<String>,
     max: usize,
     url_encode: bool,
 }
 
-impl Page {
-    fn of(request: &S3Request, max: &str) -> S3Result<Self> {
+impl ListParams {
+    fn of(request: &S3Request, max_parameter: &str) -> S3Result<Self> {
         let get = |name| request.query.get(name).unwrap_or_default().to_owned();
         Ok(Self {
             prefix: get("prefix"),
             delimiter: Some(get("delimiter")).filter(|d| !d.is_empty()),
-            max: request.page(max)?,
+            max: request.page_size(max_parameter)?,
             url_encode: request.url_encoding()?,
         })
     }
 
     /// A key or prefix, URL-encoded if requested.
-    fn name(&self, text: &str) -> String {
+    fn encode_key(&self, text: &str) -> String {
         if self.url_encode { percent::encode(text, false) } else { text.to_owned() }
     }
 
@@ -41,12 +41,12 @@ impl Page {
         ListRequest { prefix: self.prefix.clone(), delimiter: self.delimiter.clone(), start, max: self.max }
     }
 
-    fn write_head(&self, xml: &mut XmlWriter, max: &str) {
-        xml.text("Prefix", &self.name(&self.prefix));
+    fn write_head(&self, xml: &mut XmlWriter, max_element: &str) {
+        xml.text("Prefix", &self.encode_key(&self.prefix));
         if let Some(delimiter) = &self.delimiter {
-            xml.text("Delimiter", &self.name(delimiter));
+            xml.text("Delimiter", &self.encode_key(delimiter));
         }
-        xml.value(max, self.max);
+        xml.value(max_element, self.max);
         if self.url_encode {
             xml.text("EncodingType", "url");
         }
@@ -66,7 +66,7 @@ impl Page {
             let element = if version.is_marker() { "DeleteMarker" } else { "Version" };
             xml.open(element).text("VersionId", &name.to_string()).value("IsLatest", is_latest);
             if version.is_marker() {
-                xml.text("Key", &self.name(key)).text("LastModified", &date::iso(version.modified_ms));
+                xml.text("Key", &self.encode_key(key)).text("LastModified", &date::iso(version.modified_ms));
                 write_owner(xml, "Owner", owner);
             } else {
                 self.write_object(xml, key, version, Some(owner));
@@ -83,7 +83,7 @@ impl Page {
         version: &ObjectVersion,
         owner: Option<&S3Request>,
     ) {
-        xml.text("Key", &self.name(key))
+        xml.text("Key", &self.encode_key(key))
             .text("LastModified", &date::iso(version.modified_ms))
             .etag(&version.etag)
             .value("Size", version.size);
@@ -108,10 +108,10 @@ impl Page {
         match listing.entries.last().filter(|_| listing.next.is_some()) {
             Some(Listed::Entry(last)) => {
                 let (key, id) = key_and_id(last);
-                xml.text("NextKeyMarker", &self.name(key)).text(id_element, &id.to_string());
+                xml.text("NextKeyMarker", &self.encode_key(key)).text(id_element, &id.to_string());
             }
             Some(Listed::Prefix(last)) => {
-                xml.text("NextKeyMarker", &self.name(last));
+                xml.text("NextKeyMarker", &self.encode_key(last));
             }
             None => {}
         }
@@ -120,7 +120,7 @@ impl Page {
     fn write_prefixes<T>(&self, xml: &mut XmlWriter, entries: &[Listed<T>]) {
         for entry in entries {
             if let Listed::Prefix(prefix) = entry {
-                xml.open("CommonPrefixes").text("Prefix", &self.name(prefix)).close("CommonPrefixes");
+                xml.open("CommonPrefixes").text("Prefix", &self.encode_key(prefix)).close("CommonPrefixes");
             }
         }
     }
@@ -136,27 +136,27 @@ async fn objects(cx: &Context, bucket: &Bucket, list: ListRequest) -> S3Result<L
 
 pub(in crate::api::s3) async fn objects_v1(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let page = Page::of(request, "max-keys")?;
+    let params = ListParams::of(request, "max-keys")?;
     let marker = request.query.get("marker").unwrap_or_default();
     let start = if marker.is_empty() { ListStart::Beginning } else { ListStart::After(marker.to_owned()) };
-    let listing = objects(&cx, &bucket, page.list(start)).await?;
+    let listing = objects(&cx, &bucket, params.list(start)).await?;
     let mut xml = XmlWriter::with_root("ListBucketResult");
-    xml.text("Name", &request.bucket).text("Marker", &page.name(marker));
-    page.write_head(&mut xml, "MaxKeys");
+    xml.text("Name", &request.bucket).text("Marker", &params.encode_key(marker));
+    params.write_head(&mut xml, "MaxKeys");
     xml.value("IsTruncated", listing.next.is_some());
     if listing.next.is_some()
         && let Some(last) = listing.last_name(|entry| &entry.key)
     {
-        xml.text("NextMarker", &page.name(&last));
+        xml.text("NextMarker", &params.encode_key(&last));
     }
-    page.write_objects(&mut xml, &listing, Some(request));
+    params.write_objects(&mut xml, &listing, Some(request));
     xml.close("ListBucketResult");
     Ok(xml_response(xml))
 }
 
 pub(in crate::api::s3) async fn objects_v2(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let page = Page::of(request, "max-keys")?;
+    let params = ListParams::of(request, "max-keys")?;
     let token = request.query.get("continuation-token");
     let after = request.query.get("start-after");
     let with_owner = match request.query.get("fetch-owner") {
@@ -169,23 +169,23 @@ pub(in crate::api::s3) async fn objects_v2(cx: Context, bucket: Arc<Bucket>) -> 
         (_, Some(after)) if !after.is_empty() => ListStart::After(after.to_owned()),
         _ => ListStart::Beginning,
     };
-    let listing = objects(&cx, &bucket, page.list(start)).await?;
+    let listing = objects(&cx, &bucket, params.list(start)).await?;
     let mut xml = XmlWriter::with_root("ListBucketResult");
     xml.text("Name", &request.bucket);
-    page.write_head(&mut xml, "MaxKeys");
+    params.write_head(&mut xml, "MaxKeys");
     xml.value("KeyCount", listing.entries.len()).value("IsTruncated", listing.next.is_some());
     xml.optional("ContinuationToken", token).optional("NextContinuationToken", listing.next.as_deref());
     if let Some(after) = after {
-        xml.text("StartAfter", &page.name(after));
+        xml.text("StartAfter", &params.encode_key(after));
     }
-    page.write_objects(&mut xml, &listing, with_owner.then_some(request));
+    params.write_objects(&mut xml, &listing, with_owner.then_some(request));
     xml.close("ListBucketResult");
     Ok(xml_response(xml))
 }
 
 pub(in crate::api::s3) async fn versions(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let page = Page::of(request, "max-keys")?;
+    let params = ListParams::of(request, "max-keys")?;
     let key_marker = request.query.get("key-marker").unwrap_or_default();
     let version_marker = request.query.get("version-id-marker");
     let start = match (key_marker, version_marker.unwrap_or_default()) {
@@ -201,22 +201,22 @@ pub(in crate::api::s3) async fn versions(cx: Context, bucket: Arc<Bucket>) -> S3
         }
     };
     let list =
-        ListVersions { prefix: page.prefix.clone(), delimiter: page.delimiter.clone(), start, max: page.max };
+        ListVersions { prefix: params.prefix.clone(), delimiter: params.delimiter.clone(), start, max: params.max };
     let listing = cx.gateway.objects.list_versions(&bucket, list).await?;
     let mut xml = XmlWriter::with_root("ListVersionsResult");
-    xml.text("Name", &request.bucket).text("KeyMarker", &page.name(key_marker));
+    xml.text("Name", &request.bucket).text("KeyMarker", &params.encode_key(key_marker));
     xml.text("VersionIdMarker", version_marker.unwrap_or_default());
-    page.write_head(&mut xml, "MaxKeys");
+    params.write_head(&mut xml, "MaxKeys");
     xml.value("IsTruncated", listing.next.is_some());
-    page.write_next_markers(&mut xml, &listing, "NextVersionIdMarker", |last| (&last.key, last.name));
-    page.write_versions(&mut xml, &listing, request);
+    params.write_next_markers(&mut xml, &listing, "NextVersionIdMarker", |last| (&last.key, last.name));
+    params.write_versions(&mut xml, &listing, request);
     xml.close("ListVersionsResult");
     Ok(xml_response(xml))
 }
 
 pub(in crate::api::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let page = Page::of(request, "max-uploads")?;
+    let params = ListParams::of(request, "max-uploads")?;
     let key_marker = request.query.get("key-marker").unwrap_or_default();
     let id_marker = request.query.get("upload-id-marker").unwrap_or_default();
     let start = match (key_marker, id_marker) {
@@ -230,24 +230,24 @@ pub(in crate::api::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3R
         }
     };
     let list =
-        ListUploads { prefix: page.prefix.clone(), delimiter: page.delimiter.clone(), start, max: page.max };
+        ListUploads { prefix: params.prefix.clone(), delimiter: params.delimiter.clone(), start, max: params.max };
     let listing = cx.gateway.objects.list_uploads(&bucket, list).await?;
     let mut xml = XmlWriter::with_root("ListMultipartUploadsResult");
     xml.text("Bucket", &request.bucket)
-        .text("KeyMarker", &page.name(key_marker))
+        .text("KeyMarker", &params.encode_key(key_marker))
         .text("UploadIdMarker", id_marker);
-    page.write_head(&mut xml, "MaxUploads");
+    params.write_head(&mut xml, "MaxUploads");
     xml.value("IsTruncated", listing.next.is_some());
-    page.write_next_markers(&mut xml, &listing, "NextUploadIdMarker", |last| (&last.key, last.upload));
+    params.write_next_markers(&mut xml, &listing, "NextUploadIdMarker", |last| (&last.key, last.upload));
     for entry in listing.items() {
-        write_upload(&mut xml, &page, entry, request);
+        write_upload(&mut xml, &params, entry, request);
     }
-    page.write_prefixes(&mut xml, &listing.entries);
+    params.write_prefixes(&mut xml, &listing.entries);
     xml.close("ListMultipartUploadsResult");
     Ok(xml_response(xml))
 }
 
-/// Writes the key that created an upload as `element`, or the caller if that is not recorded.
+/// Writes the access key that created an upload as `element`, or the caller if that is not recorded.
 pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &UploadEntry, request: &S3Request) {
     // Access key ids are hidden from anonymous callers.
     match upload.initiator.as_ref().filter(|_| request.requester.caller.key.is_some()) {
@@ -258,8 +258,8 @@ pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &Uploa
     }
 }
 
-fn write_upload(xml: &mut XmlWriter, page: &Page, entry: &UploadEntry, request: &S3Request) {
-    xml.open("Upload").text("Key", &page.name(&entry.key)).text("UploadId", &entry.upload.to_string());
+fn write_upload(xml: &mut XmlWriter, params: &ListParams, entry: &UploadEntry, request: &S3Request) {
+    xml.open("Upload").text("Key", &params.encode_key(&entry.key)).text("UploadId", &entry.upload.to_string());
     write_initiator(xml, "Initiator", entry, request);
     write_initiator(xml, "Owner", entry, request);
     xml.text("StorageClass", entry.class.s3_name()).text("Initiated", &date::iso(entry.created_ms));
@@ -284,18 +284,18 @@ mod tests {
         Listed::Entry(ObjectEntry { key: key.into(), version })
     }
 
-    fn written(url_encode: bool) -> String {
-        let page = Page { prefix: String::new(), delimiter: None, max: 10, url_encode };
+    fn listing_xml(url_encode: bool) -> String {
+        let params = ListParams { prefix: String::new(), delimiter: None, max: 10, url_encode };
         let listing =
             Listing { entries: vec![entry("a <\u{1}\r+é/b"), Listed::Prefix("p\u{7}/".into())], next: None };
         let mut xml = XmlWriter::document();
-        page.write_objects(&mut xml, &listing, None);
+        params.write_objects(&mut xml, &listing, None);
         xml.finish()
     }
 
     #[test]
     fn control_characters_in_keys_are_escaped() {
-        let xml = written(false);
+        let xml = listing_xml(false);
         assert!(xml.contains("<Key>a &lt;&#x1;&#xD;+é/b</Key>"), "{xml}");
         assert!(xml.contains("<CommonPrefixes><Prefix>p&#x7;/</Prefix></CommonPrefixes>"), "{xml}");
         assert!(xml.contains("<LastModified>1970-01-01T00:00:00.000Z</LastModified><ETag>&quot;e&quot;</ETag><Size>3</Size><ChecksumAlgorithm>CRC32</ChecksumAlgorithm><ChecksumType>FULL_OBJECT</ChecksumType><StorageClass>STANDARD</StorageClass>"), "{xml}");
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn encoding_type_url_encodes_keys_and_prefixes() {
-        let xml = written(true);
+        let xml = listing_xml(true);
         assert!(xml.contains("<Key>a%20%3C%01%0D%2B%C3%A9/b</Key>"), "{xml}");
         assert!(xml.contains("<Prefix>p%07/</Prefix>"), "{xml}");
     }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::{Instant, sleep_until};
 
-const AFTER: &str = "hayloft-after";
+const RESUME_PARAMETER: &str = "hayloft-after";
 const DEFAULT_PING_SECS: u64 = 10;
 const MAX_PING_SECS: u64 = 300;
 /// The maximum number of concurrent metadata reads per listener.
@@ -40,10 +40,10 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
         return Err(S3Error::invalid_request("Listening for events requires signature version 4."));
     }
     let (filter, ping_interval) = (Arc::new(filter(request)?), ping_interval(request)?);
-    let count = usize::from(bucket.row.index_shards);
+    let shard_count = usize::from(bucket.row.index_shards);
     let resumed =
-        request.query.get(AFTER).map(|text| Position::parse(text, bucket.id(), count)).transpose()?;
-    let poll = cx.gateway.items.admit_poll(count, request.requester.is_anonymous())?;
+        request.query.get(RESUME_PARAMETER).map(|text| Position::parse(text, bucket.id(), shard_count)).transpose()?;
+    let poll = cx.gateway.items.admit_poll(shard_count, request.requester.is_anonymous())?;
     // Open the feed before responding: clients expect an event for every write that begins after the response headers are sent.
     let opened = cx.gateway.control.open_feed(bucket.id()).await?;
     let position = resumed.unwrap_or_else(|| Position { bucket: bucket.id(), cursors: opened.clone() });
@@ -98,14 +98,14 @@ struct Position {
 }
 
 impl Position {
-    /// Enough of a bucket's id to tell it from an earlier bucket of the same name.
+    /// A prefix of the bucket id, long enough to distinguish the bucket from a deleted one of the same name.
     fn tag(bucket: BucketId) -> String {
         bucket.to_string().chars().take(12).collect()
     }
 
     fn parse(text: &str, bucket: BucketId, shards: usize) -> S3Result<Self> {
         let refused =
-            |why: &str| S3Error::argument(AFTER, text, format!("{why} Listen without it to start from now."));
+            |why: &str| S3Error::argument(RESUME_PARAMETER, text, format!("{why} Listen without it to start from now."));
         let mut parts = text.split('_');
         let tag = parts.next().unwrap_or_default();
         match parts.map(str::parse).collect::<Result<Vec<Cursor>, _>>() {
@@ -154,7 +154,7 @@ impl Listener {
         let stop = self.cx.config.polls.stop.clone();
         loop {
             let (shard, batch) = tokio::select! {
-                biased; // A steady stream of events must not delay the others.
+                biased; // A steady stream of events must not delay shutdown, reauthorization or pings.
                 () = stop.cancelled() => return None,
                 () = sleep_until(self.next_check) => {
                     self.reauthorize().await?;

@@ -58,7 +58,7 @@ async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectL
 }
 
 /// Fails unless the bucket has Object Lock enabled.
-async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
+async fn require_lock_enabled(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     let missing = || S3Error::invalid_request("Bucket is missing Object Lock Configuration");
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
@@ -87,7 +87,7 @@ pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMeta
     let rules = if lock == Lock::default() {
         configuration(cx, bucket).await?
     } else {
-        Some(check_bucket(cx, bucket).await?)
+        Some(require_lock_enabled(cx, bucket).await?)
     };
     lock.retention = lock.retention.or_else(|| rules?.retention(now_ms));
     metadata.set_lock(lock);
@@ -95,7 +95,7 @@ pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMeta
 }
 
 /// Whether the request asks to bypass governance retention, and the permit allows that.
-pub(super) fn bypasses(cx: &Context, permit: &Permit) -> S3Result<bool> {
+pub(super) fn bypasses_governance(cx: &Context, permit: &Permit) -> S3Result<bool> {
     let header = cx.request.header("x-amz-bypass-governance-retention")?;
     let requested = header.is_some_and(|value| value.eq_ignore_ascii_case("true"));
     Ok(requested && permit.allows(Action { name: "s3:BypassGovernanceRetention", right: Right::Owner }))
@@ -107,7 +107,7 @@ fn requested(cx: &Context) -> Lock {
 }
 
 async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
-    check_bucket(cx, bucket).await?;
+    require_lock_enabled(cx, bucket).await?;
     let head = cx.gateway.overlay.head(bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
     Ok(head.metadata().lock())
@@ -127,10 +127,10 @@ pub(in crate::api::s3) async fn get_retention(cx: Context, bucket: Arc<Bucket>) 
 }
 
 pub(in crate::api::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    check_bucket(&cx, &bucket).await?;
+    require_lock_enabled(&cx, &bucket).await?;
     let (key, next, now_ms) =
         (cx.object_key()?, requested(&cx).retention, cx.request.requester.now_secs * 1000);
-    let bypass = bypasses(&cx, cx.permit()?)?;
+    let bypass = bypasses_governance(&cx, cx.permit()?)?;
     let change = |metadata: &mut ObjectMetadata| {
         let lock = metadata.lock();
         if !lock.allows_retention(next, now_ms, bypass) {
@@ -152,7 +152,7 @@ pub(in crate::api::s3) async fn get_hold(cx: Context, bucket: Arc<Bucket>) -> S3
 }
 
 pub(in crate::api::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    check_bucket(&cx, &bucket).await?;
+    require_lock_enabled(&cx, &bucket).await?;
     let (key, hold) = (cx.object_key()?, requested(&cx).legal_hold == Some(true));
     let may_remove_hold = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
     let change = |metadata: &mut ObjectMetadata| {

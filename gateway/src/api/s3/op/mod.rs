@@ -1,4 +1,4 @@
-//! The S3 operations. Each is a function that parses its parameters, calls `data` and builds the response.
+//! The S3 operations. Each is a function that parses its parameters, calls the `data` layer and builds the response.
 
 pub(super) mod acl;
 pub(super) mod attributes;
@@ -64,14 +64,14 @@ pub(super) async fn run(
         id: request.id.clone(),
         region: config.auth.region.clone(),
     });
-    let supported = strict::check(operation, &request.headers)
+    let validation = strict::check(operation, &request.headers)
         .and_then(|()| config.unknown.check(operation, &request.headers, &request.query))
         .and_then(|()| Requested::of(operation, &request.headers, request.requester.is_confidential()));
     let cx = match Context::authorize(gateway, config, request).await {
         // As in S3, a denial takes precedence over validation errors.
         Err(error) if error.code == Code::AccessDenied => return Err(error),
         authorized => {
-            let encryption = supported?;
+            let encryption = validation?;
             let mut cx = authorized?;
             cx.encryption = encryption;
             cx
@@ -97,13 +97,13 @@ pub(super) async fn run(
         // Attach the event cause to the future, so that it still applies when a keep-alive body continues the operation.
         running = Box::pin(caused_by(cause, running));
     }
-    let guarded = async move {
+    let redacted = async move {
         let outcome = running.await;
         let Some(permit) = permit else { return outcome };
         conceal::result(&permit, outcome)
     };
     match details {
-        Some(details) => keep_alive::respond(Box::pin(guarded), details).await,
-        None => guarded.await,
+        Some(details) => keep_alive::respond(Box::pin(redacted), details).await,
+        None => redacted.await,
     }
 }

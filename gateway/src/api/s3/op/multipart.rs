@@ -90,8 +90,8 @@ pub(in crate::api::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3
 
 pub(in crate::api::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let max = request.page("max-parts")?;
-    let url = request.url_encoding()?;
+    let max = request.page_size("max-parts")?;
+    let url_encode = request.url_encoding()?;
     let after = request.number("part-number-marker")?.unwrap_or(0);
     // A marker beyond the highest part number lists nothing.
     let after = u16::try_from(after).unwrap_or(MAX_PARTS).min(MAX_PARTS);
@@ -101,9 +101,9 @@ pub(in crate::api::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> 
     cx.encryption.check_optional_key(mode.as_ref())?;
     let hides_checksums = cx.encryption.lacks_key(mode.as_ref());
     let mut xml = XmlWriter::with_root("ListPartsResult");
-    let key = if url { percent::encode(&target.key, false) } else { target.key.clone() };
+    let key = if url_encode { percent::encode(&target.key, false) } else { target.key.clone() };
     xml.text("Bucket", &request.bucket).text("Key", &key).text("UploadId", &target.upload.to_string());
-    if url {
+    if url_encode {
         xml.text("EncodingType", "url");
     }
     write_initiator(&mut xml, "Initiator", &listing.upload, request);
@@ -192,15 +192,15 @@ async fn expiry(
     key: &str,
     done: &PutDone,
 ) -> Option<String> {
-    let written = (done.size, done.modified_ms);
+    let size_and_mtime = (done.size, done.modified_ms);
     if !rules.has_tags() {
-        return lifecycle::expiry(rules, key, written, ObjectMetadata::EMPTY);
+        return lifecycle::expiry(rules, key, size_and_mtime, ObjectMetadata::EMPTY);
     }
     // The tags came with CreateMultipartUpload. The object is stored by now, so a failure to read them must not fail the request.
     let head = cx.gateway.objects.head_version(bucket, key, Some(done.version), None).await;
     let head =
         head.inspect_err(|error| tracing::warn!(%error, "x-amz-expiration omitted: cannot read the tags"));
-    lifecycle::expiry(rules, key, written, head.ok()?.metadata())
+    lifecycle::expiry(rules, key, size_and_mtime, head.ok()?.metadata())
 }
 
 /// Checks that the customer key, checksum type and part checksum algorithm match those that the upload was created with.

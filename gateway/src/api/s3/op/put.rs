@@ -54,13 +54,13 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     report_encryption(&mut response, &done.encryption);
     set_new_version(response.headers_mut(), done.version);
     set_checksum(response.headers_mut(), done.checksum.as_ref(), 0);
-    let written = (done.size, done.modified_ms);
-    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
+    let size_and_mtime = (done.size, done.modified_ms);
+    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
 }
 
-/// Passes the request's body to `store`. If that refuses the request before reading all of it, a short body is drained.
+/// Passes the request's body to `store`. If `store` refuses the request before reading the whole body, a short body is drained.
 pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     cx: Context,
     length: u64,

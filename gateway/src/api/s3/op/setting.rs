@@ -25,7 +25,7 @@ pub(in crate::api::s3) enum Unset {
 }
 
 impl Unset {
-    /// `root`: the document's element.
+    /// `root` is the name of the XML root element.
     pub(in crate::api::s3) fn into_response(self, root: &str, bucket: &Bucket) -> S3Result<S3Response> {
         let mut xml = XmlWriter::with_root(root);
         match self {
@@ -91,7 +91,7 @@ pub(in crate::api::s3) async fn delete<S: Setting>(cx: Context, bucket: Arc<Buck
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// 200 with a setting as its XML document.
+/// A 200 response with the setting as its XML body.
 pub(super) fn response<S: Setting>(setting: &S) -> S3Result<S3Response> {
     let xml = xml::write_setting(setting).map_err(|error| DomainError::Internal(error.to_string()))?;
     Ok(xml_response(xml))

@@ -24,10 +24,10 @@ type Attempt = for<'a> fn(&'a Context, &'a Bucket) -> BoxFuture<'a, S3Result<S3R
 
 /// Repeats `attempt` while it returns 304, or 404 to a request without conditions.
 pub(super) async fn read(mut cx: Context, attempt: Attempt) -> S3Result<S3Response> {
-    let deadline = Instant::now() + duration(&cx)?;
+    let deadline = Instant::now() + requested_wait(&cx)?;
     let awaits_creation = !CONDITIONS.iter().any(|name| has(&cx.request.headers, name));
     let stop = cx.config.polls.stop.clone();
-    // The watch begins before the first read, so that no change falls between them.
+    // Start watching before the first read, so that a change right after that read is not missed.
     let mut watch = cx.gateway.objects.watch(cx.permit()?.bucket(), cx.object_key()?);
     let mut poll = None;
     loop {
@@ -56,7 +56,7 @@ pub(super) async fn read(mut cx: Context, attempt: Attempt) -> S3Result<S3Respon
     }
 }
 
-fn duration(cx: &Context) -> S3Result<Duration> {
+fn requested_wait(cx: &Context) -> S3Result<Duration> {
     let text = cx.request.header(HEADER)?.unwrap_or_default();
     let refused = |why: String| S3Error::argument(HEADER, text, why);
     if cx.version().is_some() || cx.snapshot.is_some() {
