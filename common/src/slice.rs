@@ -1,6 +1,6 @@
 //! Verified slices: a byte range of a block with its Merkle proof, so that a 4 KiB read need not transfer a whole block over a slow uplink.
 //!
-//! A block is named by its blake3 hash, which is the root of a Merkle tree over its bytes (BLAKE3 paper, section 2.1). A slice is that tree walked
+//! A block is addressed by its blake3 hash, the root of a Merkle tree over its bytes (BLAKE3 paper, section 2.1). A slice is that tree walked
 //! from left to right: a subtree outside the range contributes only its 32-byte chaining value, and the rest is sent as leaves of up to
 //! [`LEAF`] bytes. A reader that knows the block's hash and length recomputes the root from the slice.
 //!
@@ -36,15 +36,15 @@ pub fn max_size(range: &Range<usize>) -> usize {
     range.len() + 2 * LEAF + 2 * LEVELS * CHAINING_VALUE_LEN
 }
 
-/// The slice of `block` for `range`; `None` if there is none. Costs about as much as hashing the block.
+/// Extracts the slice of `block` for `range`, if one [`exists`]. Costs about as much as hashing the block.
 pub fn cut(block: &[u8], range: &Range<usize>) -> Option<Vec<u8>> {
     if !exists(block.len(), range) {
         return None;
     }
     let mut out = Vec::with_capacity(max_size(range));
     let (left, right) = split(0, block.len());
-    walk(block, left, range, &mut out);
-    walk(block, right, range, &mut out);
+    encode_subtree(block, left, range, &mut out);
+    encode_subtree(block, right, range, &mut out);
     Some(out)
 }
 
@@ -103,15 +103,15 @@ fn is_outside(subtree: &Range<usize>, range: &Range<usize>) -> bool {
     subtree.end <= range.start || subtree.start >= range.end
 }
 
-fn walk(block: &[u8], subtree: Range<usize>, range: &Range<usize>, out: &mut Vec<u8>) {
+fn encode_subtree(block: &[u8], subtree: Range<usize>, range: &Range<usize>, out: &mut Vec<u8>) {
     if is_outside(&subtree, range) {
         out.extend_from_slice(&chaining_value(subtree.start, &block[subtree]));
     } else if subtree.len() <= LEAF {
         out.extend_from_slice(&block[subtree]);
     } else {
         let (left, right) = split(subtree.start, subtree.len());
-        walk(block, left, range, out);
-        walk(block, right, range, out);
+        encode_subtree(block, left, range, out);
+        encode_subtree(block, right, range, out);
     }
 }
 

@@ -16,7 +16,7 @@ pub const MAX_MICROS: u64 = u64::MAX / 4;
 /// The position of a write in the total order of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Hybrid logical time: microseconds since the Unix epoch, moved up when needed.
+    /// Hybrid logical time: microseconds since the Unix epoch, advanced when needed to exceed an earlier stamp.
     pub micros: u64,
     /// A random number for each write operation, so that two operations never share a stamp. It is an even number for plain
     /// (unconditional) writes, and odd for conditional ones ([`crate::cas::ballot`]). Rows from earlier releases may have either.
@@ -42,7 +42,7 @@ impl Stamp {
         (self.writer | 1).checked_add(1).map(|writer| Self { writer, ..self })
     }
 
-    /// Whether a peer may send this stamp.
+    /// Whether the time is within [`MAX_MICROS`]. Stamps from peers are checked with this.
     pub fn is_valid(&self) -> bool {
         self.micros <= MAX_MICROS
     }
@@ -63,7 +63,7 @@ impl HybridClock {
         Self { env, last: Arc::new(Mutex::new(0)) }
     }
 
-    /// A new stamp for a plain write, above all that this clock gave before.
+    /// A new stamp for a plain write, higher than any that this method has returned before.
     pub fn next(&self) -> Stamp {
         let wall = self.env.wall_micros().min(MAX_MICROS / 2);
         let mut last = self.last.lock();

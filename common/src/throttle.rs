@@ -38,7 +38,7 @@ impl DutyCycle {
     }
 }
 
-/// A rate limit for transfers whose size is known only afterwards: each one delays the start of the next. Idle time earns no burst.
+/// A rate limit for transfers whose size is known only afterwards: each transfer delays the next. Unused bandwidth does not accumulate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BandwidthLimiter {
     /// The monotonic time from which the next transfer may start.
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn transfers_add_up_and_idle_time_earns_no_burst() {
+    fn transfers_add_up_and_unused_bandwidth_does_not_accumulate() {
         let mut limiter = BandwidthLimiter::default();
         assert_eq!(limiter.delay(ms(0)), ms(0));
         limiter.record(ms(0), 500, 1000);

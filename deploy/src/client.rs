@@ -86,7 +86,7 @@ pub struct Client {
     ca_cert: Option<PathBuf>,
     authorization: Option<HeaderValue>,
     /// Why there is no token; reported if one turns out to be needed.
-    no_token: Option<String>,
+    missing_token_reason: Option<String>,
     /// The S3 endpoint of the same gateway, if it is known.
     pub s3_url: Option<String>,
     /// Whether the server is a storage node, which reports only its own health.
@@ -145,7 +145,7 @@ impl Client {
             http,
             ca_cert: ca_cert.map(Path::to_owned),
             authorization,
-            no_token: None,
+            missing_token_reason: None,
             s3_url: None,
             is_storage_node: false,
             instance: Instance::default(),
@@ -160,7 +160,7 @@ impl Client {
 
     #[must_use]
     pub fn without_token_because(self, reason: String) -> Self {
-        Self { no_token: Some(reason), ..self }
+        Self { missing_token_reason: Some(reason), ..self }
     }
 
     /// Returns a client with no timeout, for calls that transfer objects. The gateway aborts stalled transfers, and TCP
@@ -229,7 +229,7 @@ impl Client {
         }
         let error: ErrorBody = serde_json::from_slice(&response_body).map_err(not_admin)?;
         if status == StatusCode::FORBIDDEN {
-            return Err(match self.no_token.clone() {
+            return Err(match self.missing_token_reason.clone() {
                 Some(reason) => ClientError::NoToken { reason },
                 None => ClientError::Forbidden { message: error.message },
             });

@@ -67,7 +67,7 @@ pub struct Process {
     pub spare: bool,
 }
 
-/// An entry of `fronts.json`: a proxy must listen on `front` and forward to `addr`.
+/// An entry of `fronts.json`, which lists the proxies in front of storage nodes. The proxy must listen on `front` and forward to `addr`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyEndpoint {
     /// The storage node's name.

@@ -25,7 +25,7 @@ pub struct UploadRow {
     pub created_ms: u64,
     pub state: UploadState,
     /// The stamp of the object row written by the transaction that completed this upload. An unacknowledged completion may have
-    /// left both rows on too few nodes. `None` if the upload is open or aborted, or the row predates the field.
+    /// left this row and the object row on less than a quorum. `None` if the upload is open or aborted, or the row predates the field.
     #[serde(default)]
     pub completed: Option<Stamp>,
     /// The encrypted metadata of an open upload. Set only in the stored rows of an encrypted cluster.
@@ -38,7 +38,7 @@ pub enum UploadState {
     Open {
         metadata: ObjectMetadata,
         checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-        /// The class of the completed object. Parts are always standard.
+        /// The class of the completed object. Parts always use the standard class.
         #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
         class: StorageClass,
     },

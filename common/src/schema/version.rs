@@ -99,12 +99,12 @@ impl ObjectRow {
         let id_of = |row: &Self| row.live().map(|version| version.id);
         let current_row = rows.iter().find(|row| row.is_current());
         let current = current_row.and_then(id_of);
-        // A row newer than the current object belongs to an attempt that has not taken effect.
+        // A row newer than the current object belongs to a write attempt that has not taken effect.
         let newest = current_row.map(|row| {
             current.and_then(VersionId::created_at).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
         });
         let took_effect = |id: VersionId| newest.is_none_or(|newest| id.created_at() <= Some(newest));
-        // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
+        // The `null` version can briefly appear both in the current row and in its own version row. The current row takes precedence.
         let is_replaced_null = |id: VersionId| {
             !id.is_versioned() && current.is_some_and(|current| current != id && current.slot().is_none())
         };

@@ -66,8 +66,8 @@ only_tagged!(BucketRow, AliasRow, AdminTokenRow);
 
 impl Tagged for BucketRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
-        let fixed = (self.id, self.created_ms, self.index_shards, self.deleted);
-        visit(&context::<Self>("row", &fixed), &mut self.tag);
+        let immutable_fields = (self.id, self.created_ms, self.index_shards, self.deleted);
+        visit(&context::<Self>("row", &immutable_fields), &mut self.tag);
         visit_register::<Self>(visit, "monotonic_reads", &self.id, &mut self.monotonic_reads);
         visit_register::<Self>(visit, "quotas", &self.id, &mut self.quotas);
         for (name, alias) in &mut self.aliases {
@@ -85,8 +85,8 @@ impl Tagged for AliasRow {
 
 impl Tagged for AdminTokenRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
-        let fixed = (&self.id, self.secret, self.created_ms, self.deleted);
-        visit(&context::<Self>("row", &fixed), &mut self.tag);
+        let immutable_fields = (&self.id, self.secret, self.created_ms, self.deleted);
+        visit(&context::<Self>("row", &immutable_fields), &mut self.tag);
         visit_register::<Self>(visit, "name", &self.id, &mut self.name);
         visit_register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
         visit_register::<Self>(visit, "scope", &self.id, &mut self.scope);

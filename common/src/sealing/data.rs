@@ -36,9 +36,9 @@ fn without_keys(blocks: &[BlockEntry]) -> Vec<BlockEntry> {
     blocks.iter().map(|block| BlockEntry { key: None, ..*block }).collect()
 }
 
-/// The part of an object's detail that stays in plaintext. Storage nodes need the lock to enforce Object Lock, and the block list to
+/// The part of an object's metadata and data that stays in plaintext. Storage nodes need the lock to enforce Object Lock, and the block list to
 /// garbage collect blocks.
-fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
+fn plaintext_detail(detail: &ObjectDetail) -> ObjectDetail {
     let mut metadata = ObjectMetadata::default();
     metadata.set_lock(detail.metadata.lock());
     let data = match &detail.data {
@@ -80,7 +80,7 @@ impl Sealable for ObjectRow {
         let context = version_context(&(self.bucket, self.shard, &self.key), version);
         version.extension.sealed = keys.seal(&context, etag.as_bytes());
         if let Some(detail) = &mut version.detail {
-            let readable = readable_detail(detail);
+            let readable = plaintext_detail(detail);
             let sealed = seal(keys, &codec::msgpack(&context, &readable), detail);
             **detail = ObjectDetail { sealed, ..readable };
         }

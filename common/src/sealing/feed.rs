@@ -6,7 +6,7 @@ use super::{Sealable, context};
 use crate::crypt::{Generation, Keys, PLAINTEXT, Rejection, Sealed};
 use crate::schema::feed::{EventBody, EventState, FeedEntry, FeedRow};
 
-/// An event's body, and the context that it is bound to.
+/// An event's body, and the associated data for encrypting it.
 fn body_of(row: &mut FeedRow) -> Option<(&mut EventBody, Vec<u8>)> {
     let FeedEntry::Event { date, stamp, state } = &mut row.entry else { return None };
     let (body, field) = match state {

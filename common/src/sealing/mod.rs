@@ -1,8 +1,8 @@
 //! Row encryption: a gateway seals (encrypts and authenticates) outgoing rows and opens incoming ones (`common/docs/encryption.md`).
 //!
 //! A sealed row is still a row of its table. It leaves in plaintext the fields that storage nodes need to place, merge, count and garbage collect it,
-//! and carries the rest encrypted. Opening verifies it and restores the row that was sealed, so the gateway's other code never sees
-//! the difference.
+//! and carries the rest encrypted. Opening verifies it and restores the plaintext row, so encryption is transparent to the rest of
+//! the gateway.
 
 mod control;
 mod data;

@@ -97,14 +97,14 @@ fn the_storage_class_is_readable_and_authenticated() {
     assert_eq!(opened(&keys(NEW, NEW), &stored), Ok(row));
     assert_eq!(std::mem::take(&mut version_mut(&mut stored).extension.class), StorageClass::Coded);
     assert_eq!(opened(&keys(NEW, NEW), &stored), Err(Rejection::Altered));
-    let raised = rejection::<ObjectRow>(|row| version_mut(row).extension.class = StorageClass::Coded);
-    assert_eq!(raised, Some(Rejection::Altered));
-    let raised = rejection::<UploadRow>(|row| {
+    let class_tampered = rejection::<ObjectRow>(|row| version_mut(row).extension.class = StorageClass::Coded);
+    assert_eq!(class_tampered, Some(Rejection::Altered));
+    let class_tampered = rejection::<UploadRow>(|row| {
         if let UploadState::Open { class, .. } = &mut row.state {
             *class = StorageClass::Coded;
         }
     });
-    assert_eq!(raised, Some(Rejection::Altered));
+    assert_eq!(class_tampered, Some(Rejection::Altered));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_genuine_row_is_rejected_in_answer_to_a_request_for_another() {
 }
 
 #[test]
-fn data_cannot_be_moved_to_another_bucket_key_or_place() {
+fn data_cannot_be_moved_to_another_bucket_key_or_position() {
     let rejections = [
         rejection(|row: &mut ObjectRow| row.bucket = OTHER_BUCKET),
         rejection(|row: &mut ObjectRow| row.key = "public/key".into()),
@@ -208,7 +208,7 @@ fn data_cannot_be_moved_to_another_bucket_key_or_place() {
 }
 
 #[test]
-fn a_detail_belongs_to_one_version_of_one_key() {
+fn encrypted_object_detail_is_bound_to_its_key_and_version() {
     let with_detail_of = |mut donor: ObjectRow| {
         rejection(|row: &mut ObjectRow| version_mut(row).detail = version_mut(&mut donor).detail.take())
     };
@@ -226,7 +226,7 @@ fn a_detail_belongs_to_one_version_of_one_key() {
 }
 
 #[test]
-fn a_register_belongs_to_one_field_of_one_row() {
+fn lww_register_is_bound_to_its_row_and_field() {
     let key = KeyRow::states().remove(0);
     let other = sealed(&KeyRow { id: crate::schema::KeyId("other".into()), ..key.clone() }, NEW);
     let other_settings =
@@ -312,7 +312,7 @@ fn size_limits_refer_to_the_plaintext() {
 }
 
 #[test]
-fn a_client_value_that_begins_with_the_marker_reads_back() {
+fn a_client_value_that_looks_like_ciphertext_round_trips() {
     let lookalike = sealed_value::wrap(&Sealed(vec![0_u8; 40].into()));
     let row = item(&[(1, &lookalike[..])]);
     assert_eq!((row.generation(), row.item.value_bytes()), (Some(PLAINTEXT), lookalike.len()));
@@ -347,14 +347,14 @@ fn merges_obey_the_laws_across_generations() {
 
 /// Nodes merge sealed rows, while gateways merge decrypted rows. If the results differed, read repair would never converge.
 #[test]
-fn a_merged_row_opens_to_the_merge_of_the_open_rows() {
+fn merging_and_decrypting_commute() {
     fn check<R: Example>() {
         let (keys, rows) = (keys(NEW, PLAINTEXT), mixed_generations::<R>());
-        for (a, open_a) in &rows {
-            for (b, open_b) in &rows {
+        for (a, plain_a) in &rows {
+            for (b, plain_b) in &rows {
                 let both = merged(a, b);
                 both.validate().unwrap();
-                assert_eq!(opened(&keys, &both), Ok(merged(open_a, open_b)));
+                assert_eq!(opened(&keys, &both), Ok(merged(plain_a, plain_b)));
             }
         }
     }
@@ -365,9 +365,9 @@ fn a_merged_row_opens_to_the_merge_of_the_open_rows() {
 fn a_resealed_row_replaces_every_older_generation_at_the_same_stamp() {
     fn check<R: Example>() {
         let (retired, rows) = (keys(NEW, NEW), mixed_generations::<R>());
-        for (a, open_a) in &rows {
-            for (b, open_b) in &rows {
-                let (stored, resealed) = (merged(a, b), sealed(&merged(open_a, open_b), NEW));
+        for (a, plain_a) in &rows {
+            for (b, plain_b) in &rows {
+                let (stored, resealed) = (merged(a, b), sealed(&merged(plain_a, plain_b), NEW));
                 assert_eq!(merged(&stored, &resealed), resealed);
                 // Re-encryption selects rows by `generation`, so it must report every row that retiring the old key would make unreadable.
                 let is_reported = stored.generation().is_some_and(|generation| generation < NEW);
@@ -400,9 +400,9 @@ fn without_encryption_rows_keep_the_bytes_of_earlier_releases() {
 #[test]
 fn sealed_rows_match_golden_bytes() {
     fn check<R: Example>(golden: &mut Golden<'_>) {
-        let (later, requested) = (keys(NEW, OLD), Requested::table(R::TABLE));
+        let (rotated_keys, requested) = (keys(NEW, OLD), Requested::table(R::TABLE));
         for (index, row) in R::states().iter().enumerate() {
-            let reads = |bytes: &[u8]| open_as::<R>(&later, &requested, bytes.to_vec()).as_ref() == Ok(row);
+            let reads = |bytes: &[u8]| open_as::<R>(&rotated_keys, &requested, bytes.to_vec()).as_ref() == Ok(row);
             golden.check_written(&format!("{} {index}", R::NAME), &codec::encode(&sealed(row, OLD)), reads);
         }
     }

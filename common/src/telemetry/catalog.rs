@@ -8,7 +8,7 @@ use super::metric::{
 };
 use super::worker::WorkerMetrics;
 
-/// Every metric, by the daemons that export it, sorted by name. A client test compares it with running daemons.
+/// All metrics, grouped by exporting daemon and sorted by name. An integration test checks the list against running daemons.
 #[derive(Debug)]
 pub struct Catalog {
     pub both: Vec<Description>,

@@ -10,11 +10,11 @@ static LISTENER: OnceLock<fn(&str)> = OnceLock::new();
 /// first listener of a process is installed.
 pub fn listen(listener: fn(&str)) {
     LISTENER.get_or_init(|| listener);
-    connect();
+    install_bridge();
 }
 
 /// Installs the forwarding logger and updates its level. Must be called after every change of the log level.
-pub(super) fn connect() {
+pub(super) fn install_bridge() {
     // Fails harmlessly after the first call.
     let _ = log::set_boxed_logger(Box::new(Bridge(LogTracer::new())));
     let level = if LISTENER.get().is_some() { LevelFilter::TRACE } else { LevelFilter::current() };

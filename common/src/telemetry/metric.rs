@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The media type of [`Metrics::render`].
 pub const CONTENT_TYPE: &str = prometheus::TEXT_FORMAT;
 
-/// Upper bounds of the buckets of every duration, in seconds: from a cached read to a stuck WAN link.
+/// The bucket bounds of all duration histograms, in seconds: from a cached read to a stuck WAN link.
 pub(super) const SECONDS: [f64; 17] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0];
 
@@ -219,9 +219,9 @@ pub struct RpcMetrics {
 /// Calls of one kind to one node.
 #[derive(Clone, Debug)]
 pub struct CallMetrics {
-    /// Calls that ended, in any way.
+    /// Completed calls, including errors and timeouts.
     pub requests: IntCounter,
-    /// Calls that failed to reach the peer or to come back.
+    /// Calls that failed with a transport error.
     pub errors: IntCounter,
     pub timeouts: IntCounter,
     /// Seconds from the call to its answer.
@@ -324,7 +324,7 @@ impl BlockState {
     }
 }
 
-/// Blocks in a gateway: `block_compression_level`, `block_ram_buffer_free_kb`.
+/// A gateway's block compression and buffering: `block_compression_level`, `block_ram_buffer_free_kb`.
 #[derive(Clone)]
 pub struct BlockBufferMetrics {
     /// The configured zstd level. It stays 0 if compression is off.
@@ -390,7 +390,7 @@ impl DiskMetrics {
         })
     }
 
-    /// Sets the bytes of `volume` (`data` or `metadata`).
+    /// Sets the free and total bytes of `volume` (`data` or `metadata`).
     pub fn set(&self, volume: &str, avail: u64, total: u64) {
         for (gauges, value) in [(&self.avail, avail), (&self.total, total)] {
             for gauge in gauges {

@@ -56,7 +56,7 @@ pub enum TelemetryError {
 #[derive(Debug)]
 pub struct Telemetry {
     provider: Option<SdkTracerProvider>,
-    lines: LogFilterHandle,
+    log_filter: LogFilterHandle,
 }
 
 /// A handle for changing this process's log filter.
@@ -67,7 +67,7 @@ impl LogFilterHandle {
     /// Applies a new log level. `RUST_LOG` still takes precedence.
     pub fn change(&self, log: &LogConfig) -> Result<(), TelemetryError> {
         self.0.reload(log_filter(log, std::env::var("RUST_LOG").ok())?)?;
-        libraries::connect();
+        libraries::install_bridge();
         Ok(())
     }
 }
@@ -75,7 +75,7 @@ impl LogFilterHandle {
 impl Telemetry {
     /// Returns a handle for changing the log level at runtime.
     pub fn log_filter_handle(&self) -> LogFilterHandle {
-        self.lines.clone()
+        self.log_filter.clone()
     }
 
     /// Flushes pending spans, for at most five seconds. Failures are only logged, because the process is exiting.
@@ -128,8 +128,8 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
         opentelemetry::global::set_text_map_propagator(TraceContextPropagator::new());
     }
     set_global_default(Registry::default().with(lines.with_filter(filter)).with(spans))?;
-    libraries::connect();
-    Ok(Telemetry { provider, lines: LogFilterHandle(handle) })
+    libraries::install_bridge();
+    Ok(Telemetry { provider, log_filter: LogFilterHandle(handle) })
 }
 
 /// Exports spans in batches over HTTP, from a task on this runtime.

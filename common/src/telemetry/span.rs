@@ -38,7 +38,7 @@ pub fn current_traceparent() -> Option<String> {
     parent.0
 }
 
-/// Makes `span` a child of the peer's span that a request named. Must come before the span is entered. An invalid `traceparent` is ignored: a peer
+/// Makes `span` a child of the remote span in `traceparent`. Call it before entering the span. An invalid `traceparent` is ignored: a peer
 /// must not be able to break a request with it.
 pub fn set_parent(span: &Span, traceparent: &str) {
     let parent = Parent(Some(traceparent.to_owned()));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Endpoints excluded from the latency histogram. K2V long polls wait by design, and would dominate every percentile.
 const LONG_POLLS: [&str; 2] = ["PollItem", "PollRange"];
 
-/// Requests that were counted, since the start or within an interval.
+/// Request counts, either since the daemon started or over an interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestTotals {
     pub requests: u64,

@@ -22,7 +22,7 @@ pub struct Status {
     pub bytes: u64,
     /// When the present round began, by the daemon's monotonic clock; with `progress` it gives rate and ETA.
     pub round_started: Option<Duration>,
-    /// Lines for the operator.
+    /// Free-form status messages for the operator.
     pub notes: Vec<String>,
     pub errors: u64,
     pub errors_in_a_row: u32,
@@ -71,7 +71,7 @@ impl Report {
         self.0.lock().queue = Some(waiting);
     }
 
-    /// Replaces the lines shown to the operator.
+    /// Replaces the status messages shown to the operator.
     pub fn notes(&self, notes: Vec<String>) {
         self.0.lock().notes = notes;
     }

@@ -1,6 +1,6 @@
 //! The run loop of background workers: scheduling, pausing, throttling, and backoff after errors.
 //!
-//! The throttle is a [`DutyCycle`]. While the host is in use, a worker sleeps after each step for the step's duration multiplied by the
+//! The throttle is a [`DutyCycle`]. While clients are active, a worker sleeps after each step for the step's duration multiplied by the
 //! worker's *tranquility*. On an idle host it runs at full speed.
 
 use super::registry::{Report, Slot, Workers};
@@ -49,7 +49,7 @@ pub trait Worker<H>: Send + Sync + 'static {
     /// The name that operators see, unique in a daemon. On a node, the variable `NAME-tranquility` sets the worker's throttle.
     fn name(&self) -> &'static str;
 
-    /// The default throttle: the ratio of sleeping time to working time while the host is in use.
+    /// The default throttle: the ratio of sleeping time to working time while clients are active.
     fn tranquility(&self) -> u32 {
         0
     }

@@ -122,23 +122,23 @@ enum Command {
     },
 }
 
-/// The name by which a program was called.
-fn program(argument: Option<&OsString>) -> Option<&str> {
+/// The basename of a program's path, such as `argv[0]`.
+fn program_name(argument: Option<&OsString>) -> Option<&str> {
     argument.map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str)
 }
 
 fn main() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     // As a container's entry point, `hayloft` may receive a full command line such as `minio server /data`. Treat its first word as the program name.
-    if matches!(program(arguments.get(1)), Some("hayloft" | "minio" | storage::NAME | gateway::NAME))
-        && program(arguments.first()) == Some("hayloft")
+    if matches!(program_name(arguments.get(1)), Some("hayloft" | "minio" | storage::NAME | gateway::NAME))
+        && program_name(arguments.first()) == Some("hayloft")
     {
         arguments.remove(0);
     }
     if let Err(error) = supervisor::exit_with_supervisor() {
         return exit("hayloft", Err(error.into()));
     }
-    match program(arguments.first()) {
+    match program_name(arguments.first()) {
         Some(name @ (storage::NAME | gateway::NAME)) if instances::has_instance_option(&arguments) => {
             let daemon = OsString::from(name.trim_start_matches("hayloft-"));
             arguments.splice(..1, ["hayloft".into(), daemon]);
@@ -212,7 +212,7 @@ fn run(cli: &Cli) -> ExitCode {
             Command::Ctl(ctl::Command::Status(location)) => block_on(host::status(location, &cli.connection))
                 .and_then(|output| report(&cli.connection, output)),
             Command::Ctl(command) => {
-                block_on(control(&cli.connection, command)).and_then(|output| report(&cli.connection, output))
+                block_on(run_ctl(&cli.connection, command)).and_then(|output| report(&cli.connection, output))
             }
         };
     exit("hayloft", result)
@@ -269,7 +269,7 @@ async fn run_watch(connection: &ctl::Connection, options: &watch::Options) -> Ex
     }
 }
 
-async fn control(connection: &ctl::Connection, command: &ctl::Command) -> anyhow::Result<ctl::Report> {
+async fn run_ctl(connection: &ctl::Connection, command: &ctl::Command) -> anyhow::Result<ctl::Report> {
     ctl::run(&connection.client()?, command).await
 }
 

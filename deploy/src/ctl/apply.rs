@@ -16,7 +16,7 @@ pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A node's default capacity: the free space on its data disks, rounded down to three digits.
+/// A node's default capacity: the free space on its data disks, rounded down to three significant digits.
 pub(super) fn default_node_capacity(node: &Node) -> Option<u64> {
     round_down_to_three_digits(node.data_partition?.available)
 }
@@ -41,10 +41,10 @@ pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Repor
 }
 
 /// Whether the layout uses erasure coding or a witness, and applying it moves no data.
-fn keeps_all_shares(applied: &AppliedLayout) -> bool {
+fn is_coded_or_witness_layout_without_moves(applied: &AppliedLayout) -> bool {
     let layout = &applied.layout;
-    let has_shares = layout.parameters.coding == Some(true) || layout.roles.iter().any(|node| node.witness);
-    has_shares
+    let has_coding_or_witness = layout.parameters.coding == Some(true) || layout.roles.iter().any(|node| node.witness);
+    has_coding_or_witness
         && applied.statistics.as_ref().is_some_and(|statistics| {
             let mut nodes = statistics.zones.iter().flat_map(|zone| &zone.nodes);
             statistics.changed_shares.unwrap_or(0) == 0 && nodes.all(|node| node.new_partitions == 0)
@@ -54,7 +54,7 @@ fn keeps_all_shares(applied: &AppliedLayout) -> bool {
 fn outcome(applied: &AppliedLayout) -> &'static str {
     match applied.state {
         AppliedState::InForce => "The layout is applied.\n",
-        AppliedState::Moving if keeps_all_shares(applied) => {
+        AppliedState::Moving if is_coded_or_witness_layout_without_moves(applied) => {
             "The layout is applied. No data has to move. To wait until all nodes have confirmed it: hayloft layout wait\n"
         }
         AppliedState::Moving => {

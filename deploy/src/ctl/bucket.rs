@@ -242,16 +242,16 @@ pub enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit(Option<u64>);
 
-fn limit(text: &str, read: impl FnOnce(&str) -> Result<u64, String>) -> Result<Limit, String> {
+fn parse_limit(text: &str, read: impl FnOnce(&str) -> Result<u64, String>) -> Result<Limit, String> {
     if text == "none" { Ok(Limit(None)) } else { read(text).map(|max| Limit(Some(max))) }
 }
 
 fn max_size(text: &str) -> Result<Limit, String> {
-    limit(text, |text| parse_size(text).map_err(|e| e.to_string()))
+    parse_limit(text, |text| parse_size(text).map_err(|e| e.to_string()))
 }
 
 fn max_objects(text: &str) -> Result<Limit, String> {
-    limit(text, |text| text.parse().map_err(|_| "expected a number or `none`".to_owned()))
+    parse_limit(text, |text| text.parse().map_err(|_| "expected a number or `none`".to_owned()))
 }
 
 fn shard_count(text: &str) -> Result<u16, String> {

@@ -154,7 +154,7 @@ fn replication(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
     Ok(setting.effects().into_iter().map(rule).collect())
 }
 
-/// The fields for a bucket's notifications and its replication.
+/// The output fields for a bucket's notifications and its replication.
 pub(super) fn deliveries(bucket: &BucketInfo) -> [(&'static str, String); 2] {
     let line = |rules: anyhow::Result<Vec<String>>| match rules {
         Ok(rules) if rules.is_empty() => "off".to_owned(),

@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// The maximum number of grants in an ACL, as in S3.
 pub const MAX_GRANTS: usize = 100;
 /// The prefix of the text form of an ACL that is not canned.
-const GRANTS: &str = "grants:";
+const GRANTS_PREFIX: &str = "grants:";
 
 /// The ACL of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub enum Grantee {
     Keys,
     /// An access key, by its id.
     Key(String),
-    /// The bucket's owner. Such a grant is only reported: the owner's access comes from its rights on the bucket.
+    /// The bucket's owner. This grant is informational: the owner's access comes from its key's permissions on the bucket.
     /// Release 0.2 reads it as a grant to a key that cannot exist.
     BucketOwner,
 }
@@ -140,8 +140,8 @@ impl AccessList {
     /// The ACL with exactly these grants: a canned one if they match it.
     pub fn of_grants(owner: &str, grants: Vec<Grant>) -> Self {
         let named = CannedAcl::ALL.into_iter().find(|acl| {
-            let own = Self::Canned(*acl).grants(owner);
-            own.iter().all(|grant| grants.contains(grant)) && grants.iter().all(|grant| own.contains(grant))
+            let implied = Self::Canned(*acl).grants(owner);
+            implied.iter().all(|grant| grants.contains(grant)) && grants.iter().all(|grant| implied.contains(grant))
         });
         named.map_or(Self::Grants(grants), Self::Canned)
     }
@@ -197,7 +197,7 @@ impl fmt::Display for AccessList {
         match self {
             Self::Canned(acl) => f.write_str(acl.name()),
             Self::Grants(grants) => {
-                f.write_str(GRANTS)?;
+                f.write_str(GRANTS_PREFIX)?;
                 for (n, Grant { to, allows }) in grants.iter().enumerate() {
                     let to = match to {
                         Grantee::AllUsers => "*",
@@ -221,7 +221,7 @@ impl FromStr for AccessList {
             return Ok(Self::Canned(acl));
         }
         let unknown = || format!("`{text}` is not a valid ACL: use a canned ACL such as `public-read`");
-        let list = text.strip_prefix(GRANTS).ok_or_else(unknown)?;
+        let list = text.strip_prefix(GRANTS_PREFIX).ok_or_else(unknown)?;
         let grant = |grant: &str| {
             let (allows, to) = grant.split_once('=')?;
             let to = match to {

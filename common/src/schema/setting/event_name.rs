@@ -156,7 +156,7 @@ pub struct EventFilter {
     pub events: EventSet,
     pub prefix: String,
     pub suffix: String,
-    /// In the MinIO dialect, `*` in the prefix or suffix matches any text, and an expiry is also a removal.
+    /// In the MinIO dialect, `*` in the prefix or suffix matches any text, and `ObjectRemoved` also covers lifecycle expirations.
     pub dialect: Dialect,
 }
 

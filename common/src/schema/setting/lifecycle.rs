@@ -356,7 +356,7 @@ impl Lifecycle {
         self.rules.iter().any(|rule| rule.expires_noncurrent(noncurrent, newer, now_ms))
     }
 
-    /// Whether an object is due to become coded.
+    /// Whether an object is due to be erasure-coded.
     pub fn transitions(&self, object: &LifecycleItem<'_>, now_ms: u64) -> bool {
         let is_due = |transition: &Transition| match transition.days {
             Some(days) => is_old_enough_to_transition(object, days, now_ms),
@@ -365,7 +365,7 @@ impl Lifecycle {
         self.rules.iter().any(|rule| rule.transitions.iter().any(is_due) && rule.may_transition(object))
     }
 
-    /// Whether a noncurrent version is due to become coded, given the number of newer noncurrent versions.
+    /// Whether a noncurrent version is due to be erasure-coded, given the number of newer noncurrent versions.
     pub fn transitions_noncurrent(&self, noncurrent: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
         let is_due = |transition: &NoncurrentTransition| {
             newer >= transition.newer_noncurrent_versions.unwrap_or(0)

@@ -64,7 +64,7 @@ numbers! {
     ALERTS = 10_032,
     /// The progress of comparing a bucket with its replica.
     REPLICATION_STATE = 10_033,
-    /// The lease and the progress of the gateway that converts existing objects to the coded class.
+    /// The lease and the progress of the gateway that converts existing objects to the erasure-coded class.
     CLASS_CONVERSION = 10_040,
     /// The items that the operator has confirmed with `hayloft review` after a gateway was removed. It is stored under the bucket id zero.
     REVIEW = 10_050,

@@ -42,7 +42,7 @@ pub struct Origin {
     pub is_detached: bool,
 }
 
-/// Size limit of the session token and of the CA bundle, because every gateway reads this setting once a second while the bucket is in use.
+/// Size limit of the session token and of the CA bundle. The setting must stay small: gateways reload it every second while the bucket is in use.
 const MAX_TEXT: usize = 32 << 10;
 
 impl fmt::Debug for Origin {

@@ -91,7 +91,7 @@ struct Metrics {
     event_threshold: Option<Unsupported>,
 }
 
-/// An element that is parsed only so that the error can name it. Only child elements with nested elements need a field.
+/// An element that is parsed only so that the error can name it. Its children are ignored, but `Time` must be declared because it has children too.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 struct Unsupported {
     #[serde(rename = "Time")]

@@ -116,8 +116,8 @@ impl Snapshots {
         let mut scheduled: Vec<u64> = scheduled.map(Snapshot::at_ms).collect();
         scheduled.sort_unstable();
         let oldest = scheduled.len().saturating_sub(keep as usize);
-        let from = scheduled.get(oldest).copied().unwrap_or_default();
-        self.snapshots.retain(|s| !s.name.starts_with(SCHEDULED_PREFIX) || s.at_ms() >= from);
+        let cutoff_ms = scheduled.get(oldest).copied().unwrap_or_default();
+        self.snapshots.retain(|s| !s.name.starts_with(SCHEDULED_PREFIX) || s.at_ms() >= cutoff_ms);
         true
     }
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_takes_one_for_each_period_and_keeps_the_newest() {
+    fn a_schedule_takes_one_snapshot_per_period_and_keeps_the_newest() {
         let mut setting = snapshots(&[1]);
         setting.schedule = Some(Schedule { every_hours: 24, keep: 2 });
         let day = 24 * HOUR_MS;

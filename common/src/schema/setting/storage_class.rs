@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct DefaultClass {
-    /// The class of new objects whose request names none.
+    /// The class of new objects whose request does not specify a storage class.
     pub class: StorageClass,
     /// Versions written up to this time are converted to the class in the background.
     #[serde(default, skip_serializing_if = "Option::is_none")]

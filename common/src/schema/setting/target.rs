@@ -60,7 +60,7 @@ pub struct Webhook {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WebhookFormat {
-    /// JSON for programs: S3's event records.
+    /// S3 event records, in JSON.
     #[default]
     S3,
     /// Plain text, as ntfy expects it.

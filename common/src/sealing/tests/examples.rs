@@ -27,7 +27,7 @@ pub(super) const BUCKET: BucketId = BucketId([1; 16]);
 pub(super) const OTHER_BUCKET: BucketId = BucketId([2; 16]);
 /// The ID of both the example access key and the example admin token.
 const ID: &str = "0123456789abcdef01234567";
-const METHOD: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
+const CHECKSUM_TYPE: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
 const SIZE: u64 = CANARY.len() as u64;
 
 pub(super) trait Example: Sealable + Debug {
@@ -67,7 +67,7 @@ fn metadata() -> ObjectMetadata {
 }
 
 fn checksum() -> Checksum {
-    Checksum { algorithm: METHOD.0, kind: METHOD.1, value: CANARY.into() }
+    Checksum { algorithm: CHECKSUM_TYPE.0, kind: CHECKSUM_TYPE.1, value: CANARY.into() }
 }
 
 pub(super) fn object(micros: u64, size: u64, data: ObjectData) -> ObjectRow {
@@ -78,7 +78,7 @@ pub(super) fn object(micros: u64, size: u64, data: ObjectData) -> ObjectRow {
         modified_ms: 7,
         size,
         etag: CANARY.into(),
-        checksum: Some(METHOD),
+        checksum: Some(CHECKSUM_TYPE),
         detail: Some(Box::new(detail)),
         extension: VersionExtension::default(),
     };
@@ -136,7 +136,7 @@ impl Example for UploadRow {
             created_ms: 7,
             state: UploadState::Open {
                 metadata: metadata(),
-                checksum: Some(METHOD),
+                checksum: Some(CHECKSUM_TYPE),
                 class: StorageClass::Standard,
             },
             completed: None,

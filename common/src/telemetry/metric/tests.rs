@@ -15,7 +15,7 @@ fn register_all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics,
 }
 
 #[test]
-fn every_family_registers_once_and_renders_with_the_names_of_dashboards() {
+fn every_family_registers_once_and_renders_under_the_names_dashboards_expect() {
     let metrics = Metrics::new("1.2.3").unwrap();
     let (api, cluster, disk, table) = register_all(&metrics).unwrap();
     api.observe("PutObject", 200, 0.02);

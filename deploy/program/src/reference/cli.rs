@@ -12,7 +12,7 @@ pub(super) fn page(program: Command) -> String {
     page.finish()
 }
 
-/// Adds a command and its subcommands. `parents` are the names that lead to it, and `inherited` their global options.
+/// Adds a command and its subcommands. `parents` are the names of its parent commands, and `inherited` are their global options.
 fn describe(page: &mut Page, command: &Command, parents: &[&str], inherited: &[&Arg]) {
     let path = [parents, &[command.get_name()]].concat();
     let title = path.join(" ");

@@ -75,7 +75,7 @@ fn filters() {
 #[test]
 fn rules_that_s3_refuses_are_refused() {
     let refused = |rules: &str| lifecycle(rules).check().unwrap_err();
-    let with = |part: &str| refused(&format!(r#"{{"Filter": {{}}, "Status": "Enabled", {part}}}"#));
+    let error_for = |part: &str| refused(&format!(r#"{{"Filter": {{}}, "Status": "Enabled", {part}}}"#));
     for part in [
         r#""Expiration": {"Days": 0}"#,
         r#""Expiration": {"Date": "2026-12-18T10:00:00Z"}"#,
@@ -83,11 +83,11 @@ fn rules_that_s3_refuses_are_refused() {
         r#""NoncurrentVersionExpiration": {"NoncurrentDays": 0}"#,
         r#""AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 0}"#,
     ] {
-        assert!(matches!(with(part), Refusal::Argument(_)), "{part}");
+        assert!(matches!(error_for(part), Refusal::Argument(_)), "{part}");
     }
-    assert!(matches!(with(r#""Expiration": {"Days": 1, "Date": "2026-12-18"}"#), Refusal::Malformed(_)));
+    assert!(matches!(error_for(r#""Expiration": {"Days": 1, "Date": "2026-12-18"}"#), Refusal::Malformed(_)));
     assert!(matches!(
-        with(r#""Transition": [{"Days": 1, "StorageClass": "GLACIER"}]"#),
+        error_for(r#""Transition": [{"Days": 1, "StorageClass": "GLACIER"}]"#),
         Refusal::NotSupported(_)
     ));
     assert!(matches!(refused(r#"{"Filter": {}, "Status": "Enabled"}"#), Refusal::Argument(_)));
@@ -102,17 +102,17 @@ fn rule_with(filter: &str, actions: &str) -> Lifecycle {
 
 #[test]
 fn transitions_are_due_by_age_or_date() {
-    let to = |when: &str| {
+    let transition_at = |when: &str| {
         rule_with("{}", &format!(r#""Transition": [{{{when}, "StorageClass": "STANDARD_IA"}}]"#))
     };
     let object = item("a", MIN_TRANSITION_SIZE, 5);
     for (when, due_ms) in [(r#""Days": 2"#, 3 * DAY_MS), (r#""Date": "1970-01-11T00:00:00Z""#, 10 * DAY_MS)] {
-        let rules = to(when);
+        let rules = transition_at(when);
         assert_eq!(rules.check(), Ok(()));
         assert_eq!([due_ms - 1, due_ms].map(|now| rules.transitions(&object, now)), [false, true], "{when}");
         assert!(!rules.transitions_noncurrent(&object, 0, due_ms));
     }
-    let immediate = to(r#""Days": 0"#);
+    let immediate = transition_at(r#""Days": 0"#);
     assert!(immediate.transitions(&object, 5));
     assert_eq!(immediate.requirement().map(|needed| needed.capability), Some(Capability::Shares));
     assert_eq!(rule_with("{}", r#""Expiration": {"Days": 1}"#).requirement(), None);
