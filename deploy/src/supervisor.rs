@@ -33,7 +33,7 @@ pub(crate) struct Daemon {
     pub(crate) is_gateway: bool,
 }
 
-/// A daemon that runs, as kept in `pids.json`.
+/// A running daemon, as recorded in `pids.json`.
 #[derive(Serialize, Deserialize)]
 struct RunningDaemon {
     name: String,
@@ -51,7 +51,7 @@ pub(crate) struct Fleet {
     pid_file: Option<PathBuf>,
     running: Vec<RunningDaemon>,
     exits: mpsc::UnboundedReceiver<(String, std::io::Result<ExitStatus>)>,
-    exit: mpsc::UnboundedSender<(String, std::io::Result<ExitStatus>)>,
+    exit_sender: mpsc::UnboundedSender<(String, std::io::Result<ExitStatus>)>,
 }
 
 /// The signals that end a supervisor.
@@ -86,8 +86,8 @@ pub fn exit_with_supervisor() -> std::io::Result<()> {
 impl Fleet {
     /// `pid_file` lets [`stop_leftovers`] find the daemons if this process is killed.
     pub(crate) fn new(env: &Env, pid_file: Option<PathBuf>) -> Self {
-        let (exit, exits) = mpsc::unbounded_channel();
-        Self { env: env.clone(), pid_file, running: Vec::new(), exits, exit }
+        let (exit_sender, exits) = mpsc::unbounded_channel();
+        Self { env: env.clone(), pid_file, running: Vec::new(), exits, exit_sender }
     }
 
     /// Starts a daemon, and returns its standard input if that is a pipe.
@@ -109,10 +109,10 @@ impl Fleet {
         if let Some(file) = &self.pid_file {
             write_private(file, &serde_json::to_vec(&self.running)?)?;
         }
-        let (exit, stdin) = (self.exit.clone(), child.stdin.take());
+        let (exit_sender, stdin) = (self.exit_sender.clone(), child.stdin.take());
         self.env.spawn("wait for a daemon", async move {
             // The receiver is gone only after shutdown, so a failed send is harmless.
-            let _ = exit.send((name, child.wait().await));
+            let _ = exit_sender.send((name, child.wait().await));
         });
         Ok(stdin)
     }
@@ -128,7 +128,7 @@ impl Fleet {
         self.running.len()
     }
 
-    /// The process of the daemon `name`, if it runs.
+    /// The PID of the daemon `name`, if it is running.
     pub(crate) fn pid(&self, name: &str) -> Option<u32> {
         self.running.iter().find(|daemon| daemon.name == name).map(|daemon| daemon.pid)
     }
@@ -141,7 +141,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until a daemon ends. Returns its name, and how it ended. Cancel-safe.
+    /// Waits until a daemon exits. Returns its name and a description of the exit. Cancel-safe.
     pub(crate) async fn next_exit(&mut self) -> (String, String) {
         let Some((name, status)) = self.exits.recv().await else { return std::future::pending().await };
         let outcome = self.take_exit(&name, status);
@@ -188,14 +188,14 @@ impl Fleet {
         for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
             signal(daemon.pid, Signal::TERM);
         }
-        let all = async {
+        let all_exited = async {
             while self.running.iter().any(&is_selected) {
                 let Some((name, _)) = self.exits.recv().await else { break };
                 self.running.retain(|daemon| daemon.name != name);
             }
         };
         let mut names = Vec::new();
-        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, all_exited).await.is_err() {
             for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
                 signal(daemon.pid, Signal::KILL);
                 names.push(daemon.name.clone());

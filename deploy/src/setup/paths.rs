@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 /// The name under which a storage node keeps its key in `metadata_dir`.
 pub(super) const NODE_KEY: &str = "node_key.pem";
 
-/// The two daemons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Storage,

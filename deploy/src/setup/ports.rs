@@ -44,21 +44,21 @@ impl Ports {
         if options.instance.name().is_none() {
             return Ok(starting_at(DEFAULT_START));
         }
-        let given = [rpc, options.metrics_port, options.s3_port, options.admin_port];
+        let fixed_ports = [rpc, options.metrics_port, options.s3_port, options.admin_port];
         let is_taken = |address: SocketAddr| {
-            given.contains(&Some(address.port()))
+            fixed_ports.contains(&Some(address.port()))
                 || TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
         };
         let is_free = |start: &u16| {
             let ports = starting_at(*start);
-            let wanted =
+            let listeners =
                 [Some(ports.rpc), node.is_none().then_some(ports.metrics), Some(ports.s3), Some(ports.admin)];
-            let mut chosen = wanted
+            let mut auto_assigned = listeners
                 .into_iter()
-                .zip(given)
-                .filter_map(|(address, given)| address.filter(|_| given.is_none()));
+                .zip(fixed_ports)
+                .filter_map(|(address, fixed)| address.filter(|_| fixed.is_none()));
             (*start..start + RANGE_LENGTH).all(|port| neighbours.with_port(port).is_none())
-                && !chosen.any(is_taken)
+                && !auto_assigned.any(is_taken)
         };
         let preferred =
             rpc.filter(|port| NAMED_INSTANCE_PORTS.contains(port)).map(|port| port - port % RANGE_LENGTH);

@@ -110,15 +110,15 @@ async fn enrol(
     anyhow::ensure!(can_find_cluster || has_data, NO_CLUSTER);
     let mut plan = installer.plan(daemons, peers)?;
     let key = recovery_key::read(options.recovery_key_file.as_deref())?;
-    let known = installer.machine.roster.clone();
-    if let Some(roster) = &known {
+    let local_roster = installer.machine.roster.clone();
+    if let Some(roster) = &local_roster {
         new_key::check(&key, roster.authority())?;
     }
     if let Some(restorable) = RestorableNodes::find(&plan, &key, installer)? {
         return restore_nodes(options, installer, &mut plan, &key, restorable, peers).await;
     }
-    let own = known.as_ref().map_or(key.authority(), Roster::authority);
-    let authority = Authority { cluster: options.cluster_id.unwrap_or(own.cluster), ..own };
+    let default_authority = local_roster.as_ref().map_or(key.authority(), Roster::authority);
+    let authority = Authority { cluster: options.cluster_id.unwrap_or(default_authority.cluster), ..default_authority };
     adopt::check_cluster(plan.used_disks(), authority.cluster)?;
     anyhow::ensure!(can_find_cluster, NO_CLUSTER);
     if !plan.used_disks().is_empty() {
@@ -127,7 +127,7 @@ async fn enrol(
     let keys = installer.make_keys(&plan)?.public();
     let machine = &installer.machine;
     let gateway = machine.gateway.key.as_ref().context("the gateway has no key")?;
-    let mut roster = known.unwrap_or_else(|| Roster::new(authority));
+    let mut roster = local_roster.unwrap_or_else(|| Roster::new(authority));
     if keys.iter().any(|id| roster.member(id).is_none()) {
         roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
     }
@@ -250,9 +250,9 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
         options.name.clone().or(node.map(|node| node.name.clone())).unwrap_or_else(names::of_this_host);
     // A gateway on the same machine as a surviving node shares its name, so that `hayloft remove` removes the whole machine.
     let same_name = machine.roster.iter().flat_map(Roster::members).filter(|member| member.name == base);
-    let is_shared = node.is_some_and(|node| same_name.eq([node]));
+    let shares_node_name = node.is_some_and(|node| same_name.eq([node]));
     Grant {
-        name: if is_shared {
+        name: if shares_node_name {
             base.clone()
         } else {
             names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS])
@@ -268,14 +268,14 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
 async fn finish(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let Some(config) = &installer.machine.gateway.config else { return Ok(()) };
     let client = local_api::gateway(config, &Connection::default())?;
-    let own = redundant::nodes(&installer.machine)
+    let local_nodes = redundant::nodes(&installer.machine)
         .iter()
         .map(redundant::node_id)
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let has_contact = client.status().await?.nodes.iter().any(|node| node.is_up && !own.contains(&node.id));
+    let has_contact = client.status().await?.nodes.iter().any(|node| node.is_up && !local_nodes.contains(&node.id));
     let mut signer = Signer::new(&client, options.recovery_key_file.as_deref()).await?;
     let removal =
-        installer.machine.gateway.id().and_then(|own| reinstall::lost_gateways(signer.roster(), own));
+        installer.machine.gateway.id().and_then(|gateway| reinstall::lost_gateways(signer.roster(), gateway));
     if let Some(removal) = removal {
         anyhow::ensure!(
             has_contact,
@@ -369,7 +369,7 @@ fn describe(installer: &mut Installer<'_>, peers: &[String], recovered: Recovere
         ));
         outcome.add_line("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
     }
-    let is_known = describe_encryption(machine, outcome);
+    let is_encryption_known = describe_encryption(machine, outcome);
     services::describe(&machine.daemons(), outcome);
     if recovered == Recovered::SameNode {
         return describe_restored_node(machine, outcome);
@@ -378,7 +378,7 @@ fn describe(installer: &mut Installer<'_>, peers: &[String], recovered: Recovere
         "Wait until the surviving nodes are up, and the lost machines are listed:",
         &["hayloft status".into()],
     );
-    if !is_known {
+    if !is_encryption_known {
         outcome.next(
             "No node has answered yet, so the recovery key is unchecked. If the cluster is encrypted, the gateway serves \
              no data until you then repeat this command:",

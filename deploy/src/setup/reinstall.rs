@@ -24,6 +24,7 @@ pub(super) struct RestorableNodes {
     pub(super) member: RosterMember,
     /// The nodes' private keys, by node number.
     keys: BTreeMap<u8, Identity>,
+    /// The metadata backups found on the data disks, oldest first.
     mirrors: Vec<MirroredNode>,
 }
 

@@ -36,7 +36,7 @@ fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Mem
     Ok(Membership::new(cluster, None, Vec::new(), StagedChanges::default()))
 }
 
-/// Merges `saved` with the rosters of the peers, of the nodes listed in `saved`, and of the nodes that those know. Also returns the nodes that
+/// Merges `saved` with the rosters of the peers, of the nodes listed in `saved`, and of nodes discovered by gossip. Also returns the nodes that
 /// replied.
 ///
 /// Connecting to the peers detects a wrong key or cluster ID before any file is written. Each failed connection produces a warning.
@@ -48,7 +48,7 @@ pub(super) async fn merged_roster(
 ) -> anyhow::Result<(Roster, Vec<NodeId>)> {
     let membership = membership(gateway, saved)?;
     let pool = membership.cluster().pool();
-    let (mut nodes, mut problems, mut refusal) = (Vec::new(), Vec::new(), None);
+    let (mut nodes, mut problems, mut rejecting_peer) = (Vec::new(), Vec::new(), None);
     for peer in peers {
         match pool.dial_unknown(peer).await {
             Ok(node) => nodes.push((node, peer)),
@@ -57,14 +57,14 @@ pub(super) async fn merged_roster(
                     Refusal::WrongCluster | Refusal::NotInRoster | Refusal::WrongSecret,
                 ) = error
                 {
-                    refusal = Some(peer);
+                    rejecting_peer = Some(peer);
                 }
                 problems
                     .push(format!("cannot connect to {peer}, which the daemons will keep trying: {error}"));
             }
         }
     }
-    if let Some(peer) = refusal.filter(|_| nodes.is_empty()) {
+    if let Some(peer) = rejecting_peer.filter(|_| nodes.is_empty()) {
         anyhow::bail!(
             "the node at {peer} does not accept this recovery key for cluster {}. Check the key. If the cluster was converted from \
              rpc_secret, pass the ID that `hayloft init --existing` printed with --cluster-id",
@@ -74,11 +74,11 @@ pub(super) async fn merged_roster(
     for problem in problems {
         outcome.warn(problem);
     }
-    let remembered = saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
-    let remembered: Vec<_> =
-        remembered.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
+    let saved_peers = saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
+    let saved_peers: Vec<_> =
+        saved_peers.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
     // Gossip with each node to discover the others. Errors are ignored, because only the nodes that send a roster are used below.
-    join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.gossip_at(*node, address)))
+    join_all(nodes.iter().chain(&saved_peers).map(|(node, address)| membership.gossip_at(*node, address)))
         .await;
     let responses = membership.sync_roster_everywhere().await;
     if !responses.is_empty() {

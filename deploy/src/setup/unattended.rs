@@ -184,7 +184,7 @@ impl Settings {
         if no_storage {
             (machine.address, machine.data, machine.capacity) = (None, Vec::new(), None);
         }
-        let adopts = !no_storage && self.has_used_disks()?;
+        let reuses_blocks = !no_storage && self.has_used_disks()?;
         if !no_storage && self.redundant == Some(true) {
             eprintln!(
                 "Warning: --redundant applies only to a new cluster. The other machines hold copies of this one's data."
@@ -195,7 +195,7 @@ impl Settings {
         if self.machine()?.has_pending_gateway() {
             eprintln!("{}", join::PENDING_GATEWAY);
         }
-        if adopts {
+        if reuses_blocks {
             eprintln!(
                 "The node has adopted the blocks on its disks. If it replaces their former node, run this on a gateway's machine:"
             );
@@ -206,7 +206,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Applies the first layout, if that is still due.
+    /// Applies the first layout, if it is still pending.
     pub(crate) async fn apply_first_layout(&self, client: &Client) -> anyhow::Result<()> {
         let machine = self.machine()?;
         if let Some(layout) = FirstLayout::pending(&self.init_options(), &machine)? {

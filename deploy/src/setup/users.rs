@@ -1,4 +1,4 @@
-//! The users that the daemons run as. The gateway has its own, so that the storage node, whose port is public, cannot read its secrets.
+//! The daemons' system users. They are separate, so that the storage node, whose port is public, cannot read the gateway's secrets.
 
 use super::paths::{Kind, Paths};
 use std::io;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// The systemd drop-in that the package creates on upgrade, so that an existing gateway keeps running as the storage node's user.
-const SHARED_USER: &str = "00-shared-user.conf";
+const SHARED_USER_DROP_IN: &str = "00-shared-user.conf";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UserError {
@@ -58,7 +58,7 @@ impl Users {
         }
         let passwd = std::fs::read(&file).map_err(|error| UserError::Read(file, error))?;
         let find = |kind| User::find(&String::from_utf8_lossy(&passwd), &paths.user(kind));
-        let is_shared = paths.drop_in(Kind::Gateway, SHARED_USER).exists();
+        let is_shared = paths.drop_in(Kind::Gateway, SHARED_USER_DROP_IN).exists();
         Ok(match (find(Kind::Storage), find(Kind::Gateway)) {
             (Some(node), Some(gateway)) if !is_shared => Self::Separate { node, gateway },
             _ if paths.instance.name().is_some() => Self::Missing,

@@ -62,8 +62,8 @@ fn no_access(summary: &str) -> EffectiveAccess {
     EffectiveAccess { grants: Vec::new(), summary: summary.to_owned() }
 }
 
-/// Describes grants as text. Operations with the same restrictions form one clause, with the restrictions first: after a list, they would seem
-/// to apply to its last item only.
+/// Describes grants as text. Operations with the same restrictions form one clause, which starts with the restrictions.
+/// Placed at the end, the restrictions would seem to apply only to the last operation.
 fn summary(grants: &[AccessGrant]) -> String {
     let mut clauses: Vec<(Vec<&str>, (String, &str))> = Vec::new();
     for grant in grants {
@@ -166,7 +166,7 @@ impl Admin {
         Ok(AllSettings(rows.into_iter().map(|row| (row.bucket, row)).collect()))
     }
 
-    fn unless_expired(&self, key: &KeyRow, access: EffectiveAccess) -> EffectiveAccess {
+    fn deny_if_expired(&self, key: &KeyRow, access: EffectiveAccess) -> EffectiveAccess {
         if self.gateway.control.is_expired(key) { no_access("none (the key has expired)") } else { access }
     }
 
@@ -188,7 +188,7 @@ impl Admin {
                 keys.push(AccessOfKey {
                     access_key_id: key.id.to_string(),
                     name: key.name.value.clone(),
-                    access: self.unless_expired(&key, access),
+                    access: self.deny_if_expired(&key, access),
                 });
             }
         }
@@ -211,7 +211,7 @@ impl Admin {
                     id: row.id,
                     global_aliases: row.names(),
                     properties: properties(&row, &settings),
-                    access: self.unless_expired(&key, access),
+                    access: self.deny_if_expired(&key, access),
                 });
             }
         }

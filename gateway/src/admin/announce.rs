@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The announcement interval. It divides [`STEP`], so that each announcement falls into one sample.
+/// The announcement interval. It divides the sample length [`STEP`], so that each announcement falls into one sample.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 /// A gateway that has missed four announcements is down.
 pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
@@ -72,13 +72,13 @@ struct LastBroadcast {
     rounds_ago: u32,
 }
 
-/// The number of the sample that covers a time.
+/// The index of the traffic sample whose interval contains `wall_ms`.
 pub(super) fn step_at(wall_ms: u64) -> u64 {
     wall_ms / STEP.as_millis() as u64
 }
 
 impl Announcer {
-    /// `address` is that of the S3 port.
+    /// `address` is the gateway's S3 address.
     pub fn new(env: Env, membership: Arc<Membership>, zone: Option<String>, address: String) -> Arc<Self> {
         let info = GatewayInfo {
             id: membership.cluster().pool().local_id(),
@@ -97,8 +97,8 @@ impl Announcer {
     }
 
     /// Adds a listener's request metrics to the announced traffic.
-    pub fn count(&self, port: ApiMetrics) {
-        self.sources.lock().push(port);
+    pub fn count(&self, metrics: ApiMetrics) {
+        self.sources.lock().push(metrics);
     }
 
     /// Sends the first announcement before the gateway reports that it is ready, so that other gateways do not list it as down.
@@ -120,7 +120,7 @@ impl Announcer {
                 .sources
                 .lock()
                 .iter()
-                .fold(RequestTotals::default(), |sum, port| sum.plus(&port.totals()));
+                .fold(RequestTotals::default(), |sum, metrics| sum.plus(&metrics.totals()));
             let sample = traffic.entry(step).or_default();
             *sample = sample.plus(&totals.minus(&previous_totals));
             previous_totals = totals;

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_adds_rates_and_waits_for_its_slowest_node() {
+    fn a_zone_sums_rates_and_takes_the_longest_catch_up_time() {
         let site = zone(None, vec![node(10, Some(100), 5, 60), node(20, Some(200), 7, 30)]);
         assert_eq!(site.upload, Some(TransferRate { bytes_per_sec: 30, limit_bytes_per_sec: Some(300) }));
         assert_eq!(site.catch_up, Some(CatchUp { blocks: 12, secs: Some(60), is_syncing: false }));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_total_is_unknown_if_a_part_of_it_is() {
+    fn a_zone_total_is_unknown_if_one_machine_reports_no_value() {
         let old = MachineBandwidth { upload: None, ..node(0, None, 0, 0) };
         assert_eq!(zone(None, vec![node(10, None, 0, 0), old]).upload, None);
         let down = MachineBandwidth { is_up: false, ..machine(NodeId([2; 32]), "pi".into(), None) };

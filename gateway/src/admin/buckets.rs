@@ -20,7 +20,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn rights(permissions: BucketPermissions) -> Permissions {
+fn permissions_from_api(permissions: BucketPermissions) -> Permissions {
     Permissions { read: permissions.read, write: permissions.write, owner: permissions.owner }
 }
 
@@ -178,7 +178,7 @@ impl Admin {
 
     pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
         let local =
-            request.local_alias.map(|local| (KeyId(local.access_key_id), local.alias, rights(local.allow)));
+            request.local_alias.map(|local| (KeyId(local.access_key_id), local.alias, permissions_from_api(local.allow)));
         let new = NewBucket {
             global_alias: request.global_alias,
             allow: local
@@ -287,8 +287,8 @@ impl Admin {
             };
         };
         let old = current.settings.get("policy");
-        let requested = website.is_some().then_some(("", false));
-        let policy = policy::publish(policy::WEBSITE, old, &name, requested)
+        let public_grant = website.is_some().then_some(("", false));
+        let policy = policy::publish(policy::WEBSITE, old, &name, public_grant)
             .map_err(|e| AdminError::bad_request(format!("the bucket's policy cannot be read: {e}")))?;
         if website.as_ref() != current.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;
@@ -333,9 +333,9 @@ impl Admin {
     pub(super) async fn allow(&self, request: BucketKeyPermissions, grant: bool) -> AdminResult<BucketInfo> {
         let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
         if grant {
-            self.gateway.control.allow(id, &key, rights(request.permissions)).await?;
+            self.gateway.control.allow(id, &key, permissions_from_api(request.permissions)).await?;
         } else {
-            self.gateway.control.deny(id, &key, rights(request.permissions)).await?;
+            self.gateway.control.deny(id, &key, permissions_from_api(request.permissions)).await?;
         }
         self.bucket_to_api(id).await
     }

@@ -170,9 +170,9 @@ fn target_details(body: &Value, buckets: &[String]) -> String {
 }
 
 fn feed_details(body: &Value) -> String {
-    let keep =
+    let retention =
         body["keepSecs"].as_u64().map(|secs| format!("keep {}", human_duration(Duration::from_secs(secs))));
-    details([keep.unwrap_or_default(), with_affixes("at most ", &body["maxEvents"], " events")])
+    details([retention.unwrap_or_default(), with_affixes("at most ", &body["maxEvents"], " events")])
 }
 
 fn skipped_events(body: &Value) -> String {
@@ -394,7 +394,7 @@ impl Admin {
 
     fn cluster_change(&self, endpoint: Endpoint, body: &Value) -> String {
         use Endpoint as E;
-        let signed = || details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
+        let roster_changes = || details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
         match endpoint {
             E::UpdateClusterLayout => {
                 let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
@@ -407,7 +407,7 @@ impl Admin {
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
-            E::ImportRoster => format!("applied a signed change{}", signed()),
+            E::ImportRoster => format!("applied a signed change{}", roster_changes()),
             E::CreateInvitation => {
                 let grant = [
                     with_affixes("zone \"", &body["zone"], "\""),
@@ -417,7 +417,7 @@ impl Admin {
             }
             E::RemoveMachine => {
                 let force = text_if(&body["force"], ", with force");
-                format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), signed())
+                format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), roster_changes())
             }
             E::ConfirmReview if body["all"] == true => "confirmed all items of the review".to_owned(),
             E::ConfirmReview => format!("confirmed items of the review{}", details([text(&body["items"])])),

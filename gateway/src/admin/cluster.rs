@@ -18,7 +18,7 @@ impl Admin {
     }
 
     pub(super) async fn cluster_status(&self) -> AdminResult<ClusterStatus> {
-        // Refreshes the membership first. If no node answers, the last known state is shown.
+        // Run a gossip round first. If no node answers, the last known state is shown.
         self.membership.round().await;
         let ((), reports) = futures::future::join(self.monitor.poll_nodes(), self.bandwidth_reports()).await;
         let facts = self.monitor.facts();
@@ -50,7 +50,7 @@ impl Admin {
         })
     }
 
-    /// Removes a node that is gone from every member's list of nodes.
+    /// Removes a decommissioned node from every member's peer list.
     pub(super) async fn forget_node(&self, request: ForgetClusterNode) -> AdminResult<ForgetClusterNode> {
         let (id, (layout, staged)) = (request.id, self.layout.current().await?);
         let name = self.name_of(id);

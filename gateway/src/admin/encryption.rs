@@ -30,8 +30,8 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
             "hayloft init --existing --finish",
         ));
     }
-    // A gateway invitation from before encryption must be used or cancelled first. Otherwise the node that admits the gateway could hide
-    // from it that the cluster is encrypted.
+    // A gateway invitation from before encryption must be used or cancelled first. Otherwise the node that admits the gateway could make
+    // the gateway believe that the cluster is unencrypted.
     let invitations = roster.into_iter().flat_map(unused_gateway_invitations);
     steps.extend(invitations.filter(|invitation| !invitation.keys.is_encrypted()).map(|invitation| {
         let name = &invitation.grant.name;

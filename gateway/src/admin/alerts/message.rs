@@ -19,12 +19,12 @@ pub(super) fn observation(
     hostname: &str,
 ) -> Observation {
     let to_alert = |what: &str, advice: &str| {
-        let named = GATEWAY_PHRASES
+        let with_hostname = GATEWAY_PHRASES
             .iter()
-            .fold(what.to_owned(), |text, (own, other)| text.replace(own, &format!("{other} on {hostname}")));
+            .fold(what.to_owned(), |text, (phrase, replacement)| text.replace(phrase, &format!("{replacement} on {hostname}")));
         AlertProblem {
-            gateway: (named != what).then(|| instance.to_owned()),
-            what: named,
+            gateway: (with_hostname != what).then(|| instance.to_owned()),
+            what: with_hostname,
             advice: advice.to_owned(),
         }
     };

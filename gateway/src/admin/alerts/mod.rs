@@ -41,7 +41,7 @@ const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest that reading and writing the record may delay an alert.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pauses after failed deliveries.
+/// The backoff after failed deliveries.
 const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(2) };
 
 pub struct Alerts {
@@ -158,12 +158,12 @@ impl Alerts {
         let mut refresh_at = Duration::ZERO;
         loop {
             let health = self.observe(&mut tracker).await;
-            let is_off = self.receivers().is_empty();
-            if is_off || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty() {
+            let has_no_receivers = self.receivers().is_empty();
+            if has_no_receivers || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty() {
                 self.synchronize(&mut tracker).await;
                 refresh_at = self.now() + REFRESH_INTERVAL;
             }
-            if is_off {
+            if has_no_receivers {
                 report.failed_retries(0);
                 return self.retries.lock().clear();
             }
@@ -175,7 +175,7 @@ impl Alerts {
                     tracker.delivered(name, alert);
                 }
             }
-            self.announce_waiting().await;
+            self.announce_throttled_alerts().await;
             report.failed_retries(self.failed_retries());
             if !due.is_empty() {
                 self.synchronize(&mut tracker).await;
@@ -184,7 +184,7 @@ impl Alerts {
         }
     }
 
-    async fn announce_waiting(&self) {
+    async fn announce_throttled_alerts(&self) {
         let mut waiting = self.receivers();
         waiting.retain(|_, webhook| self.throttles.of(self.gateway.env(), webhook).is_reserved_for_alert());
         if !waiting.is_empty() {

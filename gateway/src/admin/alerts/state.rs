@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How long a problem must be present before it is reported, or absent before it is resolved. Longer than a node restart.
 const DEBOUNCE_TIME: Duration = Duration::from_secs(30);
-/// Caps the time credited to one observation, so that a delayed one cannot confirm a problem by itself.
+/// The most debounce time that one observation can add, so that a single delayed poll cannot trigger an alert.
 const MAX_STEP: Duration = Duration::from_secs(10);
 /// No alert is resolved for this long after startup, because the gateway cannot yet tell whether the problem persists.
 const WARM_UP: Duration = Duration::from_mins(1);

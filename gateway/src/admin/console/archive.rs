@@ -56,9 +56,9 @@ impl Console {
         let names = selection(&query);
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
         // Authorize the listing with only the prefix, so that the request's other parameters cannot affect policy conditions.
-        let listed = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
+        let list_query = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
         let list =
-            access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
+            access_request(&requester, Call { query: &list_query, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
         if list.snapshot.is_some() {
             return Err(HttpError::bad_request("a folder of a snapshot cannot be downloaded as an archive"));
         }
@@ -204,7 +204,7 @@ async fn write(
 struct Archive<'a> {
     gateway: &'a Gateway,
     listing: &'a Permit,
-    /// Bytes at the start of each key that are left out of its name.
+    /// The length of the key prefix that is stripped to form an entry name.
     strip_len: usize,
     zip: Zip,
     sink: &'a Sender<io::Result<Bytes>>,

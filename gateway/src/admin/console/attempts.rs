@@ -22,7 +22,7 @@ impl Attempts {
             .is_none_or(|(count, since)| *count < MAX_FAILURES || now.saturating_sub(*since) >= WINDOW)
     }
 
-    pub(super) fn failed(&self, address: &str, now: Duration) {
+    pub(super) fn record_failure(&self, address: &str, now: Duration) {
         let mut failures = self.0.lock();
         if failures.len() >= MAX_ADDRESSES {
             failures.clear();
@@ -44,11 +44,11 @@ mod tests {
         let (attempts, at) = (Attempts::default(), Duration::from_secs);
         for second in 0..10 {
             assert!(attempts.is_allowed("a", at(second)));
-            attempts.failed("a", at(second));
+            attempts.record_failure("a", at(second));
         }
         assert!(!attempts.is_allowed("a", at(10)) && attempts.is_allowed("b", at(10)));
         assert!(attempts.is_allowed("a", at(60)));
-        attempts.failed("a", at(61));
+        attempts.record_failure("a", at(61));
         assert!(attempts.is_allowed("a", at(62)));
     }
 }

@@ -54,7 +54,7 @@ fn text_type(stored: &HeaderValue) -> Option<HeaderValue> {
 }
 
 /// Makes a response an inline preview in a sandbox, or a download.
-pub(super) fn confine(headers: &mut HeaderMap) {
+pub(super) fn sandbox_response(headers: &mut HeaderMap) {
     let stored = headers.remove(header::CONTENT_TYPE);
     let stored_type = without_parameters(stored.as_ref());
     let known = INLINE_TYPES.iter().chain(DATA_TYPES).find(|known| **known == stored_type);

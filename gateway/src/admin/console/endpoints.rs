@@ -21,7 +21,7 @@ fn port_of(addr: &str) -> String {
     addr.rsplit_once(':').map_or("", |(_, port)| port).to_owned()
 }
 
-fn text(PublicUrl { scheme, host, path }: &PublicUrl) -> String {
+fn format_url(PublicUrl { scheme, host, path }: &PublicUrl) -> String {
     format!("{scheme}://{host}{path}")
 }
 
@@ -58,10 +58,10 @@ impl Endpoints {
 
     /// The fields of `GET /session`. A port that is not open is `null`.
     pub(super) fn describe(&self, request: &Parts, request_tls: bool) -> [(&'static str, Value); 3] {
-        let k2v = |port: &String| json!({"url": text(&self.url_of(port, request, request_tls))});
+        let k2v = |port: &String| json!({"url": format_url(&self.url_of(port, request, request_tls))});
         let website = |port: &String| json!({"scheme": self.scheme(request_tls), "rootDomain": self.web_domain, "port": port});
         [
-            ("s3", json!({"url": text(&self.s3_url(request, request_tls)), "region": self.region})),
+            ("s3", json!({"url": format_url(&self.s3_url(request, request_tls)), "region": self.region})),
             ("k2v", self.k2v_port.as_ref().map(k2v).into()),
             ("website", self.web_port.as_ref().map(website).into()),
         ]

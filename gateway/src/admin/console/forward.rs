@@ -30,7 +30,7 @@ pub(super) async fn forward(
     }
     parts.extensions.insert(Preauthenticated(caller));
     let mut response = api.handle(Request::from_parts(parts, body), info.clone()).await;
-    content::confine(response.headers_mut());
+    content::sandbox_response(response.headers_mut());
     Ok(response)
 }
 

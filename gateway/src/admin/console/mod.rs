@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 /// Required on every request that is not a read. Pages of other origins cannot send it, which prevents request forgery.
 const CSRF_HEADER: HeaderName = HeaderName::from_static("x-hayloft-console");
-/// Longest request for anything but S3, K2V and the admin API, in bytes.
+/// The maximum body size on the console's own routes, in bytes. It does not apply to S3, K2V or the admin API.
 const MAX_BODY: usize = 64 << 10;
 /// Paths of the admin API outside `/v2/`.
 const ADMIN_PATHS: [&str; 3] = ["/health", "/metrics", "/check"];

@@ -115,13 +115,13 @@ mod tests {
 
     #[test]
     fn every_asset_is_linked_from_the_index_and_served() {
-        let named: Vec<&str> =
+        let linked_paths: Vec<&str> =
             PAGES.index.text.split('"').filter(|text| text.starts_with("files/")).collect();
-        for path in &named {
+        for path in &linked_paths {
             assert!(find(&format!("/{path}"), &HeaderMap::new()).is_some(), "{path}");
         }
         for (name, _) in ASSETS {
-            assert!(named.iter().any(|path| path.ends_with(&format!("/{name}"))), "{name} is not preloaded");
+            assert!(linked_paths.iter().any(|path| path.ends_with(&format!("/{name}"))), "{name} is not preloaded");
         }
         assert!(find("/other", &HeaderMap::new()).is_none());
     }

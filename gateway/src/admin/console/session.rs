@@ -51,7 +51,7 @@ pub(super) struct Claims {
     pub(super) nonce: u64,
 }
 
-/// A cookie that was not checked yet.
+/// A parsed cookie whose signature and expiry have not been verified.
 pub(super) struct UnverifiedCookie<'a> {
     pub(super) claims: Claims,
     text: &'a str,
@@ -152,11 +152,11 @@ mod tests {
     #[test]
     fn a_cookie_is_bound_to_its_lifetime_credential_and_cluster() {
         let sessions = Sessions::new(&RpcSecret::new([1; 32]));
-        let set = sessions.cookie(Subject::Key("GK1".into()), "secret", 7, 100, true);
-        let set = set.to_str().unwrap().to_owned();
-        assert!(set.ends_with("; Secure") && set.contains("HttpOnly; SameSite=Strict"));
+        let set_cookie = sessions.cookie(Subject::Key("GK1".into()), "secret", 7, 100, true);
+        let set_cookie = set_cookie.to_str().unwrap().to_owned();
+        assert!(set_cookie.ends_with("; Secure") && set_cookie.contains("HttpOnly; SameSite=Strict"));
         let mut headers = HeaderMap::new();
-        let sent = format!("a=b; {}", set.split(';').next().unwrap());
+        let sent = format!("a=b; {}", set_cookie.split(';').next().unwrap());
         headers.insert(header::COOKIE, sent.parse().unwrap());
         let unverified = UnverifiedCookie::parse(find(&headers).unwrap()).unwrap();
         assert_eq!(unverified.claims.subject, Subject::Key("GK1".into()));

@@ -47,8 +47,8 @@ impl Console {
             )));
         }
         let requester = Requester::new(caller, &parts.headers, info, self.now_secs());
-        let name = version.as_deref().and_then(|version| version.parse().ok());
-        let read = Call { version: name, ..Call::plain(&GET_OBJECT, &bucket, &object) };
+        let version_id = version.as_deref().and_then(|version| version.parse().ok());
+        let read = Call { version: version_id, ..Call::plain(&GET_OBJECT, &bucket, &object) };
         if matches!(self.encryption_of(requester, read).await, Some(Encryption::Customer(_))) {
             let text = "this object cannot be shared by a link: it can be read only with its customer-provided key (SSE-C)";
             return Err(HttpError::new(StatusCode::CONFLICT, text));
@@ -70,11 +70,11 @@ impl Console {
                 )
             }
         };
-        let at = self.endpoints.s3_url(&parts, info.tls);
+        let endpoint = self.endpoints.s3_url(&parts, info.tls);
         let query: Vec<(&str, &str)> =
             version.iter().map(|version| ("versionId", version.as_str())).collect();
         let region = &self.endpoints.region;
-        let link = Link { at: &at, region, bucket: &bucket, object: &object, query: &query, seconds };
+        let link = Link { at: &endpoint, region, bucket: &bucket, object: &object, query: &query, seconds };
         let now_secs = self.now_secs();
         let url = link.sign((&key.id.0, &key.secret), now_secs);
         let until = date::iso((now_secs + seconds) * 1000);

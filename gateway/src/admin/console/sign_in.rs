@@ -69,7 +69,7 @@ impl Console {
             }
         };
         let Some((subject, credential)) = subject else {
-            self.attempts.failed(&client_ip, now);
+            self.attempts.record_failure(&client_ip, now);
             return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
         };
         let mut response = json_response(StatusCode::OK, &json!({}));
@@ -110,7 +110,7 @@ impl Console {
     pub(super) async fn finish_sign_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
         let sign_on = self.sign_on()?;
         let (subject, credential) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
-            Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
+            Identity::Operator(name) => (Subject::Person(name), sign_on.session_credential()),
             Identity::User(email) => {
                 let keys = self.gateway.control.list_keys().await?;
                 let is_user_key = |key: &&KeyRow| {

@@ -26,7 +26,7 @@ const COOKIE: &str = "hayloft-sign-in";
 pub(super) struct SignOn {
     provider: Provider,
     rules: IdentityRules,
-    proof: String,
+    session_credential: String,
     public_url: Option<String>,
     env: Env,
 }
@@ -59,7 +59,7 @@ impl SignOn {
         }
         let assumed = if config.oidc_assume_email_verified { " assume-email-verified" } else { "" };
         Some(Self {
-            proof: format!(
+            session_credential: format!(
                 "{issuer} {} {}{assumed}",
                 client_secret.expose(),
                 config.oidc_operators.join(" ")
@@ -78,8 +78,8 @@ impl SignOn {
 
     /// The settings that decide who is an operator. Operators' cookies are signed with this value, so changing a setting ends their
     /// sessions.
-    pub(super) fn proof(&self) -> String {
-        self.proof.clone()
+    pub(super) fn session_credential(&self) -> String {
+        self.session_credential.clone()
     }
 
     fn redirect_uri(&self, request: &Parts, tls: bool) -> String {
@@ -119,7 +119,7 @@ impl SignOn {
             .map_err(failed)
     }
 
-    /// Identifies the user whom the provider has sent back.
+    /// Handles the provider's callback: checks `state`, redeems the authorization code, and identifies the user.
     pub(super) async fn finish(
         &self,
         request: &Parts,

@@ -28,7 +28,7 @@ impl Console {
         let Some(unverified) = session::find(headers).and_then(session::UnverifiedCookie::parse) else {
             return Ok(None);
         };
-        let (user, proof) = match &unverified.claims.subject {
+        let (user, credential) = match &unverified.claims.subject {
             Subject::Master => match &self.admin.access.load().admin_token {
                 Some(token) => (User::Operator(AdminCaller::Master), token.expose().to_owned()),
                 None => return Ok(None),
@@ -40,25 +40,25 @@ impl Console {
             }
             Subject::Token(id) => match self.gateway.control.admin_token(id).await? {
                 Some(row) if !row.is_expired(self.env.wall_millis()) => {
-                    let proof = row.secret.to_string();
-                    (User::Operator(AdminCaller::Token(row)), proof)
+                    let credential = row.secret.to_string();
+                    (User::Operator(AdminCaller::Token(row)), credential)
                 }
                 _ => return Ok(None),
             },
             Subject::Key(id) => match self.gateway.control.key(&KeyId(id.clone())).await {
                 Ok(key) => {
-                    let proof = key.secret.clone();
-                    (User::Key(key), proof)
+                    let credential = key.secret.clone();
+                    (User::Key(key), credential)
                 }
                 Err(DomainError::NoSuchKeyId { .. }) => return Ok(None),
                 Err(error) => return Err(error.into()),
             },
             Subject::Person(name) => match &self.sign_on {
-                Some(sign_on) => (User::Operator(AdminCaller::SsoUser(name.clone())), sign_on.proof()),
+                Some(sign_on) => (User::Operator(AdminCaller::SsoUser(name.clone())), sign_on.session_credential()),
                 None => return Ok(None),
             },
         };
-        Ok(self.sessions.is_valid(&unverified, &proof, self.now_secs()).then_some((user, unverified.claims)))
+        Ok(self.sessions.is_valid(&unverified, &credential, self.now_secs()).then_some((user, unverified.claims)))
     }
 
     /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators
@@ -110,7 +110,7 @@ pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
     }
 }
 
-/// Whether an access key asks about itself or about a bucket that it owns.
+/// Whether the admin API call only reads the details of `key` itself, or of a bucket that it owns.
 pub(super) fn is_own_key_or_bucket(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
     let only_id = query.iter().all(|(name, _)| name == "id");
     let Some(id) = query.get("id").filter(|_| only_id) else { return false };

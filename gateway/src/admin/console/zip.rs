@@ -1,6 +1,6 @@
 //! A streaming ZIP writer: it needs no checksum before a file is read, and supports archives of any size.
 //!
-//! Nothing is compressed, because most stored data already is. Data is written in stored deflate blocks, whose end every reader can find.
+//! Nothing is compressed, because most stored data already is. Uncompressed deflate blocks let streaming readers find each file's end.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -10,7 +10,7 @@ const ZIP64_THRESHOLD: u64 = 0xF000_0000;
 /// Names are UTF-8, and the CRC and sizes follow the data in a data descriptor.
 const FLAGS: u16 = 0x0808;
 const DEFLATE: u16 = 8;
-/// Longest stored block.
+/// The maximum length of an uncompressed deflate block.
 const MAX_BLOCK_LEN: usize = 0xFFFF;
 
 struct Entry {

@@ -39,7 +39,7 @@ fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
 }
 
 #[test]
-fn advice_for_a_forced_node_discards_only_data_that_peers_can_restore() {
+fn advice_after_force_new_cluster_discards_only_data_that_peers_can_restore() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let forced = node(&mut facts, 0);
     (forced.connected, forced.split) = (false, Some(Split::Forced));
@@ -49,7 +49,7 @@ fn advice_for_a_forced_node_discards_only_data_that_peers_can_restore() {
 }
 
 #[test]
-fn trust_is_advised_only_if_nodes_wait_for_each_other() {
+fn meta_trust_is_advised_only_if_several_nodes_lost_their_metadata() {
     let mut facts = cluster(&[0, 1, 2], 3);
     for (lost, is_advised) in [(0, false), (1, true)] {
         lose_metadata(&mut facts, lost);

@@ -67,7 +67,7 @@ fn describe_wait(facts: &Facts, wait: &Wait) -> String {
     }
 }
 
-/// The nodes whose last rejected row would be accepted under `keys`, each with the time of that row.
+/// The nodes whose last rejected row would be accepted under `keys`, each with the time of that rejection.
 pub(super) fn readmitted(keys: KeyState, all: &BTreeMap<NodeId, Rejections>) -> Vec<(NodeId, Duration)> {
     let accepted = all.iter().filter(|(_, rejections)| match rejections.last.reason {
         Rejection::Retired(generation) => generation >= keys.oldest,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_a_problem_only_while_it_waits_or_fails() {
+    fn a_conversion_or_rotation_is_a_problem_only_if_blocked_or_failing() {
         for (newest, oldest, stage, state) in [
             (0, 0, Stage::Idle, EncryptionState::Off),
             (2, 0, Stage::Rows, EncryptionState::Converting),
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_generation_points_to_a_restore() {
+    fn rows_of_a_retired_key_generation_are_a_problem_until_readmitted() {
         let mut facts = encrypted(2, 2);
         reject(&mut facts, 1, Rejection::Retired(1), 10);
         assert!(encryption_notes(&facts)[0].contains("hayloft rotate --readmit"));

@@ -162,7 +162,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// Whether a node reports partitions as unavailable only because it withholds the keys of uploads that a crash interrupted. It serves all other keys.
+/// Whether a node's partitions are reported unavailable only because of staged rows (uploads interrupted by a crash). Other keys are still served.
 pub(super) fn is_blocked_only_by_staged_rows(report: &NodeReport) -> bool {
     // Excludes a node that has lost rows, which reports 0 as its synced layout version.
     report.has_staged_rows && report.synced > 0
@@ -242,12 +242,12 @@ impl Facts {
         self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)))
     }
 
-    /// The members whose release keeps a capability unavailable.
+    /// The members that must be upgraded before all capabilities are available.
     pub(crate) fn old_members(&self) -> BTreeSet<&OldMember> {
         self.unavailable.iter().flat_map(|refusal| &refusal.members).collect()
     }
 
-    /// The node, if it has no role but may hold data from an earlier one, and is still allowed to connect.
+    /// Returns the node if it may be a former member that still holds data: it has no role, is not revoked, and is not bridge-only.
     fn former_member(&self, id: NodeId) -> Option<&NodeFacts> {
         self.nodes.get(&id).filter(|node| !(node.removed || node.bridge_only || self.layout.has_role(id)))
     }
@@ -281,7 +281,7 @@ impl Facts {
         )
     }
 
-    /// Whether several zones are down and only one is left. A failure of that site's own connection is then the likelier cause.
+    /// Whether several zones appear down and only one is up. The likely cause is that the remaining site has lost its uplink.
     pub(super) fn is_site_isolated(&self) -> bool {
         let zones = |is_down: bool| {
             let nodes = self.nodes.keys().filter(|id| (self.state(**id) == NodeState::Down) == is_down);
@@ -296,7 +296,7 @@ impl Facts {
         self.gateways().map(|(_, zone)| zone).collect()
     }
 
-    /// Each gateway's machine and zone. The role of a machine's node overrides the zone with which the machine joined.
+    /// Each gateway's machine and zone. The layout's zone for the machine's node takes precedence over the zone in the roster.
     pub(super) fn gateways(&self) -> impl Iterator<Item = (&str, &str)> {
         let zone_of = |machine: &String| {
             let mut nodes =

@@ -10,7 +10,6 @@ fn gauge(value: impl TryInto<i64>) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }
 
-/// Sets the gauges that follow from `health`.
 pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     gauges.healthy.set(i64::from(health.status == HealthStatus::Healthy));
     gauges.available.set(i64::from(health.status != HealthStatus::Unavailable));

@@ -1,4 +1,4 @@
-//! Tests of the machine rules with synthetic facts: bridges, removals, the registrar and suggested commands.
+//! Tests with synthetic facts of bridges, machine removal, suggested commands, and the choice of registrar (the node that admits a new machine).
 
 use super::tests::{apply, cluster, healthy_node, id, node, report, stop};
 use super::*;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 const STAMP: Stamp = Stamp { micros: 1, writer: 1 };
 
 /// Names the nodes, and connects them as if only those in `open` accepted connections. The gateway is on node 0's machine.
-fn connect(mut facts: Facts, open: &[usize]) -> Facts {
+fn with_open_ports(mut facts: Facts, open: &[usize]) -> Facts {
     let count = facts.nodes.len();
     for from in 0..count {
         let via = |to| (!open.contains(&to)).then(|| id(if open.contains(&from) { from } else { open[0] }));
@@ -33,9 +33,9 @@ fn connect(mut facts: Facts, open: &[usize]) -> Facts {
     facts
 }
 
-fn open_cluster(nodes: u8, copies: usize) -> Facts {
+fn cluster_with_open_ports(nodes: u8, copies: usize) -> Facts {
     let zones: Vec<u8> = (0..nodes).collect();
-    connect(cluster(&zones, copies), &(0..zones.len()).collect::<Vec<_>>())
+    with_open_ports(cluster(&zones, copies), &(0..zones.len()).collect::<Vec<_>>())
 }
 
 /// Three storage sites, and node 3 as a bridge without data.
@@ -43,7 +43,7 @@ fn with_bridge(open: &[usize]) -> Facts {
     let mut facts = cluster(&[0, 1, 2], 3);
     facts.nodes.insert(id(3), NodeFacts { bridge_only: true, ..healthy_node(3) });
     report(&mut facts, 3).status.disks.clear();
-    connect(facts, open)
+    with_open_ports(facts, open)
 }
 
 fn join(facts: &mut Facts, n: usize) {
@@ -68,7 +68,7 @@ fn commands(facts: &Facts) -> Vec<String> {
 
 #[test]
 fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
-    let health = assess(&connect(cluster(&[0, 1, 2], 3), &[0]));
+    let health = assess(&with_open_ports(cluster(&[0, 1, 2], 3), &[0]));
     assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
     let expected = "m0 (00000000) is a single point of failure: it is the only bridge between m1 (01010101) and m2 (02020202).";
     assert!(health.warnings[0].starts_with(expected), "{:?}", health.warnings);
@@ -79,7 +79,7 @@ fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
 #[test]
 fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
     for facts in
-        [connect(cluster(&[0, 1], 2), &[0]), connect(cluster(&[0, 1, 2], 3), &[0, 1]), with_bridge(&[0, 3])]
+        [with_open_ports(cluster(&[0, 1], 2), &[0]), with_open_ports(cluster(&[0, 1, 2], 3), &[0, 1]), with_bridge(&[0, 3])]
     {
         assert!(!bridged_routes(&facts).is_empty());
         let health = assess(&facts);
@@ -90,7 +90,7 @@ fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
 #[test]
 fn advice_for_a_site_without_an_open_port_or_route_names_rpc_bridge() {
     for address in [None, Some("closed.example.org:3901".to_owned())] {
-        let mut facts = connect(cluster(&[0, 1, 2], 3), &[0]);
+        let mut facts = with_open_ports(cluster(&[0, 1, 2], 3), &[0]);
         let site = node(&mut facts, 1);
         (site.connected, site.address) = (false, address);
         assert!(assess(&facts).advice.iter().any(|advice| advice.contains("rpc_bridge = false")));
@@ -122,24 +122,24 @@ fn a_bridge_needs_no_role_and_no_disk() {
 #[test]
 fn a_removal_is_safe_only_if_quorums_and_routes_remain() {
     let risk = |facts: &Facts, n| removal_risks(facts, id(n)).join(" ");
-    assert_eq!(risk(&open_cluster(3, 3), 2), "");
+    assert_eq!(risk(&cluster_with_open_ports(3, 3), 2), "");
     assert_eq!(risk(&with_bridge(&[0, 3]), 3), "");
-    let mut one_down = open_cluster(3, 3);
+    let mut one_down = cluster_with_open_ports(3, 3);
     stop(&mut one_down, 1);
     assert_eq!(risk(&one_down, 1), "", "a down node is safe to remove");
-    let mut changing = open_cluster(4, 3);
+    let mut changing = cluster_with_open_ports(4, 3);
     changing.layout = Arc::new(apply(&changing.layout, [(0, 0), (1, 1), (2, 2)].into_iter()));
     let mut bridge_down = with_bridge(&[3]);
     (0..4).for_each(|n| stop(&mut bridge_down, n));
     for (facts, n, expected) in [
-        (open_cluster(1, 1), 0, "First add another machine"),
-        (open_cluster(3, 1), 2, "only copy"),
-        (open_cluster(2, 2), 1, "never be changed again"),
-        (open_cluster(2, 2), 1, "`hayloft layout remove m1`, `hayloft layout apply --copies 1`"),
-        (open_cluster(3, 2), 2, "writes would fail. First move"),
+        (cluster_with_open_ports(1, 1), 0, "First add another machine"),
+        (cluster_with_open_ports(3, 1), 2, "only copy"),
+        (cluster_with_open_ports(2, 2), 1, "never be changed again"),
+        (cluster_with_open_ports(2, 2), 1, "`hayloft layout remove m1`, `hayloft layout apply --copies 1`"),
+        (cluster_with_open_ports(3, 2), 2, "writes would fail. First move"),
         (one_down, 2, "16 partitions would have no quorum"),
         (changing, 3, "under way"),
-        (connect(cluster(&[0, 1, 2], 3), &[0]), 0, "only bridge between m1"),
+        (with_open_ports(cluster(&[0, 1, 2], 3), &[0]), 0, "only bridge between m1"),
         (bridge_down, 3, "only machine with an address"),
     ] {
         assert!(risk(&facts, n).contains(expected), "{expected}: {}", risk(&facts, n));
@@ -148,7 +148,7 @@ fn a_removal_is_safe_only_if_quorums_and_routes_remain() {
 
 #[test]
 fn a_new_node_replaces_one_that_is_down_in_its_zone() {
-    let mut facts = open_cluster(3, 3);
+    let mut facts = cluster_with_open_ports(3, 3);
     join(&mut facts, 3);
     let role = facts.layout.newest().roles.get(&id(1)).cloned();
     facts.staged.stage_role(id(3), role, Stamp { micros: 9, writer: 1 });
@@ -161,8 +161,8 @@ fn a_new_node_replaces_one_that_is_down_in_its_zone() {
 }
 
 #[test]
-fn the_next_command_follows_the_number_of_zones() {
-    let mut facts = open_cluster(1, 1);
+fn the_suggested_replication_factor_matches_the_zone_count() {
+    let mut facts = cluster_with_open_ports(1, 1);
     assert_eq!(next_steps(&facts), []);
     join(&mut facts, 1);
     assert_eq!(commands(&facts), ["apply --copies 2"]);
@@ -176,20 +176,20 @@ fn the_next_command_follows_the_number_of_zones() {
 }
 
 #[test]
-fn the_commands_after_a_removal_depend_on_what_is_left() {
+fn the_commands_after_a_removal_depend_on_the_remaining_nodes() {
     for (nodes, copies, expected) in [
         (4, 3, &["apply --copies 3", "wait"][..]),
         (3, 3, &["apply --copies 2", "wait"]),
         (3, 2, &["apply --copies 2", "skip-dead-nodes --version 2 --allow-missing-data", "wait"]),
         (2, 2, &[]),
     ] {
-        let mut facts = open_cluster(nodes, copies);
+        let mut facts = cluster_with_open_ports(nodes, copies);
         remove(&mut facts, 1);
         assert_eq!(commands(&facts), expected, "{nodes} nodes, {copies} copies");
         assert!(assess(&facts).problems[0].contains("m1 (01010101) was removed"));
         assert_eq!(next_steps(&facts)[0].text.contains("force-new-cluster"), expected.is_empty());
     }
-    let mut replaced = open_cluster(3, 3);
+    let mut replaced = cluster_with_open_ports(3, 3);
     remove(&mut replaced, 1);
     node(&mut replaced, 2).connected = false;
     assert!(commands(&replaced).is_empty() && next_steps(&replaced)[0].text.starts_with("Bring back m2"));
@@ -205,7 +205,7 @@ fn the_registrar_is_reachable_public_and_preferably_on_a_gateway_machine() {
     let choose = |facts: &Facts, addresses: &[String]| {
         choose_registrar(facts, &BTreeSet::from(["m1"]), addresses).map(|registrar| registrar.name)
     };
-    let mut facts = open_cluster(3, 3);
+    let mut facts = cluster_with_open_ports(3, 3);
     assert_eq!(choose(&facts, &[]).unwrap(), "m1");
     node(&mut facts, 1).address = Some("192.168.1.2:3901".into());
     assert_eq!(choose(&facts, &[]).unwrap(), "m0");
@@ -222,10 +222,10 @@ fn the_registrar_is_reachable_public_and_preferably_on_a_gateway_machine() {
 }
 
 #[test]
-fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_storage_node() {
+fn a_new_bridge_is_preferred_as_registrar_over_the_only_storage_node() {
     let mut facts = cluster(&[0], 1);
     facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..healthy_node(1) });
-    let mut facts = connect(facts, &[0, 1]);
+    let mut facts = with_open_ports(facts, &[0, 1]);
     let choose = |facts: &Facts| choose_registrar(facts, &BTreeSet::from(["m0"]), &[]).unwrap().name;
     assert_eq!(choose(&facts), "m1");
     report(&mut facts, 0).peers.clear();
@@ -248,16 +248,16 @@ fn addresses_are_classified() {
 }
 
 #[test]
-fn a_recovered_machine_that_no_node_has_accepted_suspects_the_key() {
-    let facts = Facts { is_recovering: true, ..open_cluster(3, 3) };
+fn advice_mentions_a_wrong_recovery_key_until_a_node_accepts_the_machine() {
+    let facts = Facts { is_recovering: true, ..cluster_with_open_ports(3, 3) };
     assert!(assess(&facts).encryption.is_none());
     assert_eq!(commands(&facts), ["hayloft add-peer m0.example.org:3901"]);
     assert!(next_steps(&facts)[1].text.contains("wrong recovery key"));
 }
 
 #[test]
-fn an_unfinished_conversion_is_a_warning() {
-    let mut facts = Facts { is_converting: true, ..open_cluster(3, 3) };
+fn an_unfinished_roster_conversion_is_a_warning() {
+    let mut facts = Facts { is_converting: true, ..cluster_with_open_ports(3, 3) };
     assert!(assess(&facts).warnings[0].contains("`hayloft init --existing --finish`"));
     node(&mut facts, 2).machine = None;
     assert!(assess(&facts).warnings[0].contains("n2 (02020202)"));
@@ -273,7 +273,7 @@ fn disconnect(facts: &mut Facts, lost: usize) {
 
 #[test]
 fn a_lost_bridge_is_named_as_the_cause() {
-    for (mut facts, bridge) in [(connect(cluster(&[0, 1, 2], 3), &[1]), 1), (with_bridge(&[3]), 3)] {
+    for (mut facts, bridge) in [(with_open_ports(cluster(&[0, 1, 2], 3), &[1]), 1), (with_bridge(&[3]), 3)] {
         node(&mut facts, 2).address = Some("192.168.1.2:3901".into());
         disconnect(&mut facts, 2);
         assert_eq!(assess(&facts).problems, ["Storage node m2 (02020202) is down."]);
@@ -289,7 +289,7 @@ fn a_lost_bridge_is_named_as_the_cause() {
 
 #[test]
 fn a_recovered_node_gets_the_zone_of_its_gateway() {
-    let mut facts = open_cluster(3, 3);
+    let mut facts = cluster_with_open_ports(3, 3);
     node(&mut facts, 0).is_colocated = false;
     facts
         .nodes

@@ -169,7 +169,7 @@ fn partition_stats(
     stats
 }
 
-/// How many zones can fail, those with the most copies first, while `quorum` copies remain. `copies` has the zone of each.
+/// How many zones can fail in the worst case while `quorum` copies remain. `copies` lists the zone of each copy.
 fn tolerated_zone_failures(copies: &[&str], quorum: usize) -> usize {
     let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in copies {

@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 
 /// The timeout of a node's report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(3);
-/// How long an assessment is reused: `/health` needs no token, and there may be many partitions.
+/// How long an assessment is cached. Computing one visits every partition, and unauthenticated clients can request it at `/health`.
 const HEALTH_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The poll interval while nothing changes and no request asks for the health.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -36,12 +36,12 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const FAST_POLL_PERIOD: Duration = Duration::from_secs(20);
 /// The number of buckets whose usage is read concurrently.
 const COUNT_CONCURRENCY: usize = 16;
-/// After counting the buckets, the monitor pauses this many times as long as the count took.
+/// The minimum pause between bucket usage refreshes, as a multiple of the last refresh's duration.
 const COUNT_THROTTLE_FACTOR: u32 = 50;
 /// How long metrics scrapes reuse the bucket usage totals, because scrapes are frequent and continuous.
-const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
+const METRICS_USAGE_TTL: Duration = Duration::from_mins(1);
 /// How long metrics scrapes reuse the status of the change feeds.
-const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
+const METRICS_FEED_STATUS_TTL: Duration = Duration::from_secs(10);
 /// How long a request waits for fresh bucket usage or feed status before it uses the previous values.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
@@ -68,7 +68,7 @@ struct State {
     is_s3_gated: bool,
     cached_health: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
-    /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
+    /// The earliest time of the next bucket usage refresh; `Duration::MAX` while a refresh is running.
     next_count: Duration,
     counted_at: Option<Duration>,
     /// Per node, the time of the last rejected row that `--readmit` made acceptable. It is cached here because the key state keeps no
@@ -261,9 +261,9 @@ impl Monitor {
             .collect();
         let own_machine = members.get(&cluster.pool().local_id()).map(|member| &member.name);
         let encryption = self.encryption_facts(roster.as_deref());
-        let unfinished = roster.as_ref().filter(|roster| !roster.is_secret_retired());
+        let roster_accepting_secret = roster.as_ref().filter(|roster| !roster.is_secret_retired());
         let is_recovering = cluster.pool().trust().secret().is_none()
-            && unfinished.is_some_and(|roster| roster.entries().len() == 1);
+            && roster_accepting_secret.is_some_and(|roster| roster.entries().len() == 1);
         let gateways = roster.iter().flat_map(|roster| roster.gateways());
         let state = self.state.lock();
         let node = |id: NodeId| {
@@ -296,7 +296,7 @@ impl Monitor {
         Facts {
             layout: cluster.layout(),
             staged,
-            is_converting: unfinished.is_some() && !is_recovering,
+            is_converting: roster_accepting_secret.is_some() && !is_recovering,
             is_recovering,
             mode: cluster.consistency_mode(),
             nodes: ids.into_iter().map(node).collect(),
@@ -343,7 +343,7 @@ impl Monitor {
         }
     }
 
-    /// Surveys the feeds in the background, unless that was done within `max_age`.
+    /// Refreshes the change feeds' status in the background, unless that was done within `max_age`.
     pub fn survey_feeds(&self, max_age: Duration) {
         self.start_survey(max_age);
     }
@@ -358,9 +358,9 @@ impl Monitor {
 
     /// Refreshes stale bucket usage totals and feed status in the background, for the next metrics scrape.
     pub fn refresh_for_metrics(self: &Arc<Self>) {
-        self.survey_feeds(SCRAPED_SURVEY_LIFETIME);
+        self.survey_feeds(METRICS_FEED_STATUS_TTL);
         let counted_at = self.state.lock().counted_at;
-        if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= SCRAPED_COUNT_LIFETIME) {
+        if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= METRICS_USAGE_TTL) {
             self.start_usage_refresh();
         }
     }
@@ -394,7 +394,7 @@ impl Monitor {
         counted
     }
 
-    /// Counts what the buckets hold now.
+    /// Sums the usage counters of all buckets, and caches the totals.
     pub async fn count(&self) -> Result<StoredData, DomainError> {
         let buckets = self.gateway.control.list_buckets().await?;
         let mut stored = StoredData { buckets: buckets.len(), ..StoredData::default() };
