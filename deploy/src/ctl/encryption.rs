@@ -96,10 +96,10 @@ pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Resu
         return Ok(response.report());
     }
     let is_conversion = response.info.status.state == EncryptionState::Converting;
-    Ok(with_advice(wait(client, response).await?, is_conversion))
+    Ok(with_conversion_advice(wait(client, response).await?, is_conversion))
 }
 
-/// Whether `encrypt` has to start a new key generation. If not, the command only shows the progress.
+/// Whether `encrypt` has to start a new key generation. `readmit` reopens an encrypted cluster to plaintext rows, after a restore.
 fn must_convert(keys: KeyState, readmit: bool) -> bool {
     !keys.is_encrypted() || readmit && keys.oldest != PLAINTEXT
 }
@@ -116,9 +116,9 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
         let refusal = "the cluster cannot be encrypted yet, so nothing was changed: follow the steps, then repeat this command";
         return Ok(Report { refusal: Some(refusal.to_owned()), ..response.report() });
     }
-    let is_new = must_convert(response.keys(), options.readmit);
+    let starts_conversion = must_convert(response.keys(), options.readmit);
     let mut recipients = String::new();
-    if is_new {
+    if starts_conversion {
         let what = if response.keys().is_encrypted() {
             "accept plaintext rows again, including any that a storage node has forged, and encrypt them"
         } else {
@@ -135,8 +135,8 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
             recipients = start_generation(client, signer, response.keys(), PLAINTEXT).await?;
         }
     }
-    let is_conversion = is_new || response.info.status.state == EncryptionState::Converting;
-    let report = with_advice(report_or_wait(client, options).await?, is_conversion);
+    let is_conversion = starts_conversion || response.info.status.state == EncryptionState::Converting;
+    let report = with_conversion_advice(report_or_wait(client, options).await?, is_conversion);
     Ok(Report { text: recipients + &report.text, ..report })
 }
 
@@ -160,14 +160,14 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
         human_size(needed),
         human_size(usable)
     );
-    let has_points = health
+    let has_recovery_points = health
         .nodes
         .iter()
         .filter_map(|node| node.recovery.as_ref())
         .any(|recovery| recovery.point_count > 0);
     let free = capacity.coded.map_or(capacity.free_bytes, |coded| coded.free_bytes);
     anyhow::ensure!(
-        !has_points || needed <= free.saturating_sub(usable / 10),
+        !has_recovery_points || needed <= free.saturating_sub(usable / 10),
         "nothing was changed, because recovery points keep the plaintext, and the encrypted objects may not fit beside it. They take \
          up to {} of {} free, and a tenth of the space must stay free. Add disks, or run `hayloft recovery-points release --all`. \
          If the objects compress well, add --ignore-space",
@@ -257,7 +257,7 @@ async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report>
     Ok(Report { refusal: refusal?, ..response.report() })
 }
 
-fn with_advice(mut report: Report, is_conversion: bool) -> Report {
+fn with_conversion_advice(mut report: Report, is_conversion: bool) -> Report {
     if is_conversion {
         report.text.push('\n');
         report.text += AFTER_CONVERSION;

@@ -3,8 +3,8 @@
 
 use super::bucket_text::{deliveries, stored};
 use super::find::{find_bucket, find_exact_bucket};
-use super::key::lifetime;
-use super::report::{Report, fields, span};
+use super::key::parse_lifetime;
+use super::report::{Report, fields, format_secs};
 use super::setting;
 use super::table::{Table, printable};
 use super::target::{event_text, explain_refusal};
@@ -58,7 +58,7 @@ pub struct FeedOptions {
 
 fn parse_retention(text: &str) -> Result<Duration, &'static str> {
     // The gateway checks the range.
-    lifetime(text).ok().ok_or("give a time between 1 minute and 366 days, such as 7d")
+    parse_lifetime(text).ok().ok_or("give a time between 1 minute and 366 days, such as 7d")
 }
 
 /// Maps a CLI shorthand such as `put` to its S3 event name. A valid S3 name is returned unchanged.
@@ -136,7 +136,7 @@ pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Resu
 
 fn state(subscriber: &FeedSubscriber) -> String {
     let mut parts = Vec::new();
-    parts.extend(subscriber.failing_secs.map(|secs| format!("FAILING for {}", span(secs))));
+    parts.extend(subscriber.failing_secs.map(|secs| format!("FAILING for {}", format_secs(secs))));
     parts.extend(subscriber.lost_events.then(|| "EVENTS LOST".to_owned()));
     if let Some(replication) = &subscriber.replication {
         let failed = replication.failed_objects;
@@ -175,7 +175,7 @@ fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
             if subscriber.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
             format!("{}{}", subscriber.target, remote.unwrap_or_default()),
             format!("{}{}", subscriber.backlog, if subscriber.backlog_capped { "+" } else { "" }),
-            subscriber.oldest_secs.map(span).unwrap_or_default(),
+            subscriber.oldest_secs.map(format_secs).unwrap_or_default(),
             state(subscriber),
         ]);
     }
@@ -201,7 +201,7 @@ fn show(feed: &BucketFeed) -> String {
     }
     let mut pairs = vec![(
         "Undelivered events",
-        format!("kept for {}, at most {} in each index shard", span(feed.keep_secs), feed.max_events),
+        format!("kept for {}, at most {} in each index shard", format_secs(feed.keep_secs), feed.max_events),
     )];
     for subscriber in &feed.subscribers {
         pairs.extend(
@@ -218,7 +218,7 @@ fn show(feed: &BucketFeed) -> String {
                 "Rejected and dropped",
                 format!(
                     "{target}: {count} events, the last {} ago; the gateways' logs name them",
-                    span(secs)
+                    format_secs(secs)
                 ),
             )
         }));
@@ -257,7 +257,7 @@ fn replication_fields(replication: &ReplicationProgress) -> Vec<(&'static str, S
 mod tests {
     use super::*;
 
-    fn photos() -> BucketFeed {
+    fn sample_feed() -> BucketFeed {
         serde_json::from_value(json!({
             "bucketId": "cd".repeat(16), "bucket": "photos", "keepSecs": 604_800, "maxEvents": 1000, "subscribers": [
                 {"kind": "replication", "target": "offsite", "backlog": 0, "backlogCapped": false, "lostEvents": false,
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_feed_shows_the_failing_subscriber_first_and_escapes_its_error() {
-        let text = show(&photos());
+        let text = show(&sample_feed());
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].contains("thumbs") && lines[1].ends_with("500+     3 h  FAILING for 10 min"),
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn the_status_lists_a_bounded_number_of_subscribers() {
         assert_eq!(status_section(&[]), "");
-        assert!(status_section(&vec![photos(); 15]).ends_with("and 10 more: see `hayloft bucket feed`\n"));
+        assert!(status_section(&vec![sample_feed(); 15]).ends_with("and 10 more: see `hayloft bucket feed`\n"));
     }
 
     #[test]

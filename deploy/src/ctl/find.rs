@@ -130,7 +130,7 @@ pub(super) fn find_node(
 }
 
 /// Adds a hint about the `list` command to a "not found" error.
-fn with_advice(error: ClientError, kind: &str) -> anyhow::Error {
+fn with_list_hint(error: ClientError, kind: &str) -> anyhow::Error {
     if error.is_not_found() { anyhow::anyhow!("{error}: see `hayloft {kind} list`") } else { error.into() }
 }
 
@@ -141,7 +141,7 @@ pub(super) async fn find_key(
     extra_query: &[(&str, &str)],
 ) -> anyhow::Result<(Value, KeyInfo)> {
     let query = [&[("search", pattern)], extra_query].concat();
-    client.get_as(Endpoint::GetKeyInfo, &query).await.map_err(|error| with_advice(error, "key"))
+    client.get_as(Endpoint::GetKeyInfo, &query).await.map_err(|error| with_list_hint(error, "key"))
 }
 
 /// Finds a key for a command that modifies it, and rejects partial matches.
@@ -170,7 +170,7 @@ pub(super) async fn find_bucket_access(client: &Client, name: &str) -> anyhow::R
 
 async fn search_bucket(client: &Client, name: &str, access: &str) -> anyhow::Result<(Value, BucketInfo)> {
     let endpoint = Endpoint::GetBucketInfo;
-    // A full name wins over the start of another bucket's id.
+    // An exact alias takes precedence over another bucket's id prefix.
     let exact = client.get_as(endpoint, &[("globalAlias", name), ("access", access)]).await;
     match exact {
         Err(ClientError::Refused { status, .. }) if status.is_client_error() => {
@@ -178,7 +178,7 @@ async fn search_bucket(client: &Client, name: &str, access: &str) -> anyhow::Res
         }
         other => other,
     }
-    .map_err(|error| with_advice(error, "bucket"))
+    .map_err(|error| with_list_hint(error, "bucket"))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub enum KeyCommand {
         #[arg(long)]
         allow_create_bucket: bool,
         /// Expire after this time, such as 12h or 30d; a bare number is days [default: never]
-        #[arg(long, value_name = "TIME", value_parser = lifetime)]
+        #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
     },
     /// Set or remove a key's expiry
@@ -44,7 +44,7 @@ pub enum KeyCommand {
         /// Id or name of the key
         key: String,
         /// Time from now, such as 12h or 30d; a bare number is days [default: never]
-        #[arg(long, value_name = "TIME", value_parser = lifetime)]
+        #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
         r#in: Option<Duration>,
     },
     /// Change a key's name
@@ -148,8 +148,8 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
     }
 }
 
-/// Parses how long a key, token or protection lasts. A bare number is days.
-pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+/// Parses how long a key, token or bucket protection lasts. A bare number is days.
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, String> {
     // Release 0.2 accepted any number of trailing `d` characters.
     let digits = text.trim_end_matches('d');
     let text = if digits.parse::<u32>().is_ok() { digits } else { text };
@@ -220,7 +220,7 @@ fn show(key: &KeyInfo) -> String {
     pairs.extend(key.created.clone().map(|created| ("Created", created)));
     pairs.push(("Expires", expiry(key.expiration.as_deref(), key.expired)));
     pairs.push(("May create buckets", if key.permissions.create_bucket { "yes" } else { "no" }.into()));
-    format!("{}\n{}", fields(&pairs), buckets(key))
+    format!("{}\n{}", fields(&pairs), bucket_table(key))
 }
 
 /// Formats a key that was requested with its effective access. Adds a note if the gateway is too old to report that access.
@@ -228,7 +228,7 @@ fn show_with_access(key: &KeyInfo) -> String {
     show(key) + if key.access.is_none() { UNKNOWN_ACCESS } else { "" }
 }
 
-fn buckets(key: &KeyInfo) -> String {
+fn bucket_table(key: &KeyInfo) -> String {
     let mut table =
         Table::new(&["Rights", "Bucket", "Names", "Local names", "Properties", "Effective access"]);
     let effective = key.access.as_deref().unwrap_or_default();

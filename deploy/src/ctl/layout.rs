@@ -147,13 +147,13 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
             let (layout, status) = known_nodes(client).await?;
             let update =
                 UpdateClusterLayout { roles: assignments(assign, &layout, &status)?, parameters: None };
-            staged(client, &update).await
+            stage_changes(client, &update).await
         }
         LayoutCommand::Remove { nodes } => {
             let (layout, status) = known_nodes(client).await?;
             let remove = |node: &String| Ok(RoleChange::Remove { id: find_node(node, &layout, &status)? });
             let roles = nodes.iter().map(remove).collect::<anyhow::Result<_>>()?;
-            staged(client, &UpdateClusterLayout { roles, parameters: None }).await
+            stage_changes(client, &UpdateClusterLayout { roles, parameters: None }).await
         }
         LayoutCommand::Config(config) => {
             let planned = config.plan_for.map(usize::from).map(partition_bits_for);
@@ -163,7 +163,7 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
                 partition_bits: config.partition_bits.or(planned),
                 coding: config.coding,
             };
-            staged(client, &UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) }).await
+            stage_changes(client, &UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) }).await
         }
         LayoutCommand::Show => show_all(client).await,
         LayoutCommand::Apply { version, copies: Some(copies) } => {
@@ -246,7 +246,7 @@ fn assignments(
     Ok(changes)
 }
 
-pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> anyhow::Result<Report> {
+pub(super) async fn stage_changes(client: &Client, update: &UpdateClusterLayout) -> anyhow::Result<Report> {
     let (json, layout) = client.post_as::<ClusterLayout>(Endpoint::UpdateClusterLayout, &[], update).await?;
     let text = show_staged(&layout)
         + &show_warnings(&layout.warnings)
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_stays_one_until_it_is_made_a_storage_node() {
+    fn the_witness_role_is_kept_until_explicitly_removed() {
         let mut layout = layout();
         let status = serde_json::from_value(json!({"layoutVersion": 3, "nodes": []})).unwrap();
         let mut stage = |assign: Assign| {

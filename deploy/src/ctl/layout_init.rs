@@ -48,9 +48,9 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
         anyhow::ensure!(status.layout_version > 0 || count >= required, "{count} of {required} nodes are up");
         Ok(status)
     };
-    let status = poll(options.timeout, POLL_INTERVAL, is_ready).await.map_err(|last| {
-        let last = last.map_or("no answer yet".to_owned(), |error| error.to_string());
-        anyhow::anyhow!("timed out after {} waiting for the nodes: {last}", format_duration(options.timeout))
+    let status = poll(options.timeout, POLL_INTERVAL, is_ready).await.map_err(|last_error| {
+        let last_error = last_error.map_or("no answer yet".to_owned(), |error| error.to_string());
+        anyhow::anyhow!("timed out after {} waiting for the nodes: {last_error}", format_duration(options.timeout))
     })?;
     if status.layout_version > 0 {
         let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
@@ -87,14 +87,14 @@ fn initial_layout<'a>(
             continue;
         }
         // If the machine was added with `hayloft join`, it already has a staged role with its zone and capacity.
-        let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
+        let join_role = node.staged_role.as_ref().filter(|_| node.machine.is_some());
         let capacity = options
             .capacity
-            .or(joined.and_then(|role| role.capacity))
+            .or(join_role.and_then(|role| role.capacity))
             .or_else(|| default_node_capacity(node));
         let capacity = capacity
             .with_context(|| format!("node {node_name} reports no free disk space: give --capacity"))?;
-        let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(node_name);
+        let zone = options.zone.clone().or(join_role.map(|role| role.zone.clone())).unwrap_or(node_name);
         let role = NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false };
         roles.push(RoleChange::Assign { id: node.id, role });
     }

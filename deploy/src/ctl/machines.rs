@@ -117,7 +117,7 @@ pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::R
     Ok(apply_copies(client, copies, None).await?.text)
 }
 
-/// Invites a machine with a gateway, using a token derived from `seed`.
+/// Invites a machine that will run a gateway. The token is derived from `seed`, and `registrar` is the address of the node that admits it.
 pub(crate) async fn invite_member(
     client: &Client,
     name: &str,
@@ -164,17 +164,17 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
 
 /// Checks the gateway's draft of an invitation before it is signed. The gateway may choose only the registrar, the node that admits the
 /// new machine. Everything else must follow from the request and the roster.
-fn check_invitation(
+fn check_invitation_draft(
     request: &CreateInvitation,
-    plan: &CreatedInvitation,
+    draft: &CreatedInvitation,
     roster: &Roster,
     expires_ms: u64,
 ) -> anyhow::Result<()> {
     let member = roster.members().find(|member| member.name == request.name);
     let zone = request.zone.as_ref().or(member.map(|member| &member.zone)).unwrap_or(&request.name);
-    check_plan(plan.name == request.name && plan.zone == *zone, "another name or zone")?;
+    check_plan(draft.name == request.name && draft.zone == *zone, "another name or zone")?;
     check_plan(
-        (plan.gateway, plan.bridge_only, plan.witness)
+        (draft.gateway, draft.bridge_only, draft.witness)
             == (request.gateway, request.bridge_only, request.witness),
         "another role",
     )?;
@@ -183,16 +183,16 @@ fn check_invitation(
         Some(lifetime_secs.saturating_sub(CLOCK_TOLERANCE_SECS)) <= request.expires_in_secs,
         "a later expiry (by this machine's clock)",
     )?;
-    let is_node = roster.member(plan.registrar.id).is_some_and(|member| !member.role.is_gateway());
+    let is_node = roster.member(draft.registrar.id).is_some_and(|member| !member.role.is_gateway());
     check_plan(
-        is_node && (request.addresses.is_empty() || request.addresses == plan.registrar.addresses),
+        is_node && (request.addresses.is_empty() || request.addresses == draft.registrar.addresses),
         "another registrar",
     )?;
     let earlier = unused(roster)
         .map(|invited| &invited.invitation)
         .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&request.name));
     let earlier: Vec<_> = earlier.map(|earlier| earlier.key).collect();
-    check_plan(plan.replaces.iter().all(|key| earlier.contains(key)), "to revoke other keys")
+    check_plan(draft.replaces.iter().all(|key| earlier.contains(key)), "to revoke other keys")
 }
 
 async fn invite_signed(
@@ -202,38 +202,38 @@ async fn invite_signed(
     seed: [u8; 16],
 ) -> anyhow::Result<CreatedInvitation> {
     // Request a fresh draft, because an earlier invitation may have been used while the user was entering the recovery key.
-    let (_, plan) = create(client, request).await?;
-    let expires_ms = read_iso(&plan.expires).context("the gateway sent an invalid expiry")?;
-    check_invitation(request, &plan, signer.roster(), expires_ms)?;
+    let (_, draft) = create(client, request).await?;
+    let expires_ms = read_iso(&draft.expires).context("the gateway sent an invalid expiry")?;
+    check_invitation_draft(request, &draft, signer.roster(), expires_ms)?;
     let root = signer.roster().authority().root;
-    let token = Token::new(seed, root, plan.registrar.addresses.clone());
+    let token = Token::new(seed, root, draft.registrar.addresses.clone());
     let key = token.key().id();
     let invitation = Invitation {
         key,
         grant: Grant {
-            name: plan.name.clone(),
-            zone: plan.zone.clone(),
-            storage: !plan.bridge_only,
-            gateway: plan.gateway,
-            witness: plan.witness,
+            name: draft.name.clone(),
+            zone: draft.zone.clone(),
+            storage: !draft.bridge_only,
+            gateway: draft.gateway,
+            witness: draft.witness,
         },
-        registrar: plan.registrar.id,
+        registrar: draft.registrar.id,
         signed_nodes: signer.roster().signed_nodes(),
         expires_ms,
-        keys: if plan.gateway { signer.roster().key_state() } else { KeyState::default() },
+        keys: if draft.gateway { signer.roster().key_state() } else { KeyState::default() },
     };
     signer.sign(&Statement::Invite(invitation))?;
-    if !plan.replaces.is_empty() {
-        let cancellation = signer.roster().removal(plan.replaces.clone());
+    if !draft.replaces.is_empty() {
+        let cancellation = signer.roster().removal(draft.replaces.clone());
         signer.sign(&cancellation)?;
     }
     let delivery = signer.import(client).await?;
     anyhow::ensure!(
-        delivery.confirmed.contains(&plan.registrar.id),
+        delivery.confirmed.contains(&draft.registrar.id),
         "node {} did not save the invitation: see `hayloft status`, then try again",
-        printable(&plan.registrar.name)
+        printable(&draft.registrar.name)
     );
-    Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..plan })
+    Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..draft })
 }
 
 /// Shortens an ISO 8601 timestamp to the minute, such as `2030-01-02 03:04 UTC`.

@@ -57,7 +57,7 @@ use std::path::{Path, PathBuf};
 
 /// The admin API's address if none is configured.
 const DEFAULT_URL: &str = "http://127.0.0.1:3903";
-/// Where the package keeps the admin token of the gateway at [`DEFAULT_URL`].
+/// Where the OS package stores the admin token of the gateway at [`DEFAULT_URL`].
 const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 
 /// How to reach the cluster.
@@ -106,8 +106,8 @@ impl Connection {
 
     fn find_client(&self) -> anyhow::Result<Client> {
         // With `--instance`, ignore the `HAYLOFT_ADMIN_*` environment variables, because they may refer to a different cluster.
-        let is_named = self.instance.name().is_some() && self.admin_url.is_none();
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !is_named);
+        let uses_named_instance = self.instance.name().is_some() && self.admin_url.is_none();
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !uses_named_instance);
         let (url, token) = self.resolve(&variable)?;
         let ca_cert = self.ca_cert();
         let is_local =
@@ -116,7 +116,7 @@ impl Connection {
             let server = local::server_dir();
             let dir = server.as_deref().unwrap_or(Path::new("/"));
             self.instance.check_exists(dir)?;
-            if server.is_some() || is_named {
+            if server.is_some() || uses_named_instance {
                 local::await_start(dir);
                 return server_client(dir, &self.instance, token.as_ref());
             }

@@ -2,7 +2,7 @@
 
 use super::apply::{apply, parse_capacity};
 use super::find::{find_node, known_nodes, node_label, require_exact_node};
-use super::layout::{role_of, staged};
+use super::layout::{role_of, stage_changes};
 use super::report::Report;
 use crate::client::Client;
 use clap::{Args, Subcommand};
@@ -65,7 +65,7 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
         "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"
     );
     let update = UpdateClusterLayout { roles, parameters: None };
-    let report = staged(client, &update).await?;
+    let report = stage_changes(client, &update).await?;
     if !replace.apply {
         return Ok(report);
     }
@@ -92,10 +92,10 @@ fn changes(
     anyhow::ensure!(old != new, "a node cannot replace itself: name two different nodes");
     // `hayloft remove` stages the removal of a machine's role, so fall back to the applied role if the old node was removed.
     let applied_role = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
-    let is_in_newest_layout = layout.roles.iter().any(|node| node.id == old);
-    let is_assigned = layout.roles.iter().any(|node| node.id == new);
-    let Some(role) = role_of(layout, old).or_else(|| applied_role().filter(|_| is_in_newest_layout)) else {
-        let next_command = if is_in_newest_layout || !is_assigned { "apply" } else { "wait" };
+    let old_is_in_layout = layout.roles.iter().any(|node| node.id == old);
+    let new_is_in_layout = layout.roles.iter().any(|node| node.id == new);
+    let Some(role) = role_of(layout, old).or_else(|| applied_role().filter(|_| old_is_in_layout)) else {
+        let next_command = if old_is_in_layout || !new_is_in_layout { "apply" } else { "wait" };
         anyhow::ensure!(
             role_of(layout, new).is_none(),
             "node {} has no role left to hand over, and {} already has one: finish with `hayloft layout {next_command}`",
@@ -109,9 +109,9 @@ fn changes(
         );
     };
     // The new node may already have a staged role, because `hayloft join` stages one with the capacity that the machine offers.
-    let is_machine = status.nodes.iter().any(|node| node.id == new && node.machine.is_some());
+    let new_is_roster_member = status.nodes.iter().any(|node| node.id == new && node.machine.is_some());
     let offered = role_of(layout, new);
-    if offered.is_some() && !is_machine || is_assigned {
+    if offered.is_some() && !new_is_roster_member || new_is_in_layout {
         anyhow::bail!(
             "node {} has a role already. To finish the replacement, run `hayloft layout remove {}`, then `hayloft layout apply`",
             replace.new,

@@ -1,7 +1,7 @@
 //! `hayloft repair`, `worker`, `block`, `meta`, `verify`: maintenance commands that run on one storage node or on all.
 
 use super::find::{confirm, require_exact_node};
-use super::report::{Report, ago, span};
+use super::report::{Report, ago, format_secs};
 use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use clap::{Args, Subcommand, ValueEnum};
@@ -28,13 +28,13 @@ pub(super) use verify::verify;
 
 /// Selects the nodes that a command applies to.
 #[derive(Args, Debug, Default, Clone)]
-pub struct OnNodes {
+pub struct NodeSelector {
     /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
     pub(super) node: Option<String>,
 }
 
-impl OnNodes {
+impl NodeSelector {
     fn query(&self) -> [(&str, &str); 1] {
         [("node", self.node.as_deref().unwrap_or("*"))]
     }
@@ -50,7 +50,7 @@ pub struct Repair {
     #[arg(value_enum, default_value_t = Scrub::Start)]
     scrub: Scrub,
     #[command(flatten)]
-    on: OnNodes,
+    on: NodeSelector,
 }
 
 /// What to repair.
@@ -98,21 +98,21 @@ pub enum WorkerCommand {
         #[arg(short, long)]
         errors: bool,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Show the details of a worker on each node
     Info {
         /// Its name, such as `block resync`
         name: String,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Show worker variables: throttling (tranquility) and scrub dates
     Get {
         /// Show only this variable
         variable: Option<String>,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Set a variable until the node restarts. A tranquility of N throttles a worker while clients are active: it sleeps
     /// N times as long as it works
@@ -122,7 +122,7 @@ pub enum WorkerCommand {
         /// Its new value
         value: String,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
 }
 
@@ -133,14 +133,14 @@ pub enum BlockCommand {
     #[command(visible_alias = "list-errors")]
     Errors {
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Show which nodes store a block or a fragment of it, and which objects reference it
     Info {
         /// The block's hash, 64 hexadecimal digits
         hash: Hash,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Retry blocks with resync errors now
     #[command(visible_alias = "retry-now")]
@@ -151,7 +151,7 @@ pub enum BlockCommand {
         /// The blocks' hashes
         hashes: Vec<Hash>,
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Purge blocks that the nodes cannot restore: deletes every object and aborts every upload that references them. A version
     /// that a lock or snapshot protects is kept, and its loss is acknowledged. Recovery points are not changed
@@ -171,7 +171,7 @@ pub enum MetaCommand {
     /// Write a consistent snapshot of each node's metadata, and update the mirror on its data disks; the last two snapshots are kept
     Snapshot {
         #[command(flatten)]
-        on: OnNodes,
+        on: NodeSelector,
     },
     /// Mark a node's lost or restored metadata as complete, when no other node can resynchronize it. Acknowledged writes
     /// that only the other nodes held are lost. Without --yes, shows what is at risk
@@ -188,13 +188,13 @@ pub enum MetaCommand {
 #[derive(Args, Debug, Default)]
 pub struct Verify {
     #[command(flatten)]
-    on: OnNodes,
+    on: NodeSelector,
 }
 
 pub(super) async fn get<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint,
-    on: &OnNodes,
+    on: &NodeSelector,
 ) -> Parsed<PerNode<T>> {
     client.get_as(endpoint, &on.query()).await
 }
@@ -202,17 +202,17 @@ pub(super) async fn get<T: DeserializeOwned>(
 async fn post<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint,
-    on: &OnNodes,
+    on: &NodeSelector,
     body: &(impl Serialize + Sync),
 ) -> Parsed<PerNode<T>> {
     client.post_as(endpoint, &on.query(), body).await
 }
 
 /// Like [`post`], for a request that modifies the nodes. Rejects a `--node` value that is only a partial match.
-pub(super) async fn change<T: DeserializeOwned>(
+pub(super) async fn post_mutation<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint,
-    on: &OnNodes,
+    on: &NodeSelector,
     body: &(impl Serialize + Sync),
 ) -> anyhow::Result<(Value, PerNode<T>)> {
     if let Some(node) = &on.node {
@@ -255,7 +255,7 @@ pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<R
     };
     let request = LaunchRepairOperation { repair_type };
     let (json, responses) =
-        change::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
+        post_mutation::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
     let what = match repair.scrub {
         Scrub::Start => "Started",
         Scrub::Pause => "Paused",
@@ -298,7 +298,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
             let (json, mut responses) =
-                change::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
+                post_mutation::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
             for values in responses.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
@@ -330,7 +330,7 @@ fn worker_row(node: &str, worker: &Worker) -> [String; 8] {
         state(worker).into(),
         worker.queue_length.map(|queue| queue.to_string()).unwrap_or_default(),
         worker.progress.clone().unwrap_or_default(),
-        worker.eta_secs.map(span).unwrap_or_default(),
+        worker.eta_secs.map(format_secs).unwrap_or_default(),
         worker.errors.to_string(),
         last.map(|error| format!("{} ({})", error.message, ago(error.secs_ago))).unwrap_or_default(),
     ]
@@ -341,7 +341,7 @@ fn worker_details(node: &str, worker: &Worker) -> String {
     // Writing to a String cannot fail.
     let _ = writeln!(text, "  done:        {} items, {}", worker.items, human_size(worker.bytes));
     if let Some(progress) = &worker.progress {
-        let left = worker.eta_secs.map(|secs| format!(", {} left", span(secs))).unwrap_or_default();
+        let left = worker.eta_secs.map(|secs| format!(", {} left", format_secs(secs))).unwrap_or_default();
         let _ = writeln!(text, "  progress:    {progress}{left}");
     }
     if let Some(queue) = worker.queue_length {
@@ -384,7 +384,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
                         error.refcount.to_string(),
                         error.error_count.to_string(),
                         ago(error.last_try_secs_ago),
-                        format!("in {}", span(error.next_try_in_secs)),
+                        format!("in {}", format_secs(error.next_try_in_secs)),
                         error.last_error.clone(),
                     ]);
                 }
@@ -403,7 +403,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
         BlockCommand::Retry { all, hashes, on } => {
             let request = RetryBlockResync { all: *all, block_hashes: hashes.clone() };
             let (json, responses) =
-                change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
+                post_mutation::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
             let count: u64 = responses.success.values().map(|retried| retried.count).sum();
             Ok(report(
                 json,
@@ -442,7 +442,7 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         let request = GetBlockInfo { block_hash: *hash };
         let responses: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
         unreachable.extend(responses.error.keys().map(NodeId::short));
-        for version in responses
+        for reference in responses
             .success
             .into_values()
             .flat_map(|info| info.versions)
@@ -450,7 +450,7 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         {
             let (BlockOwner::Object { bucket, key, .. }
             | BlockOwner::Converted { bucket, key, .. }
-            | BlockOwner::Part { bucket, key, .. }) = version.owner;
+            | BlockOwner::Part { bucket, key, .. }) = reference.owner;
             let id = bucket.to_string();
             keys.insert(format!("`{}` in {}", printable(&key), printable(buckets.get(&id).unwrap_or(&id))));
             affected.insert(id);
@@ -484,7 +484,7 @@ async fn replica_advice(client: &Client, is_affected: impl Fn(&str) -> bool) -> 
     }
 }
 
-/// The nodes that cannot be asked for a block. They include former replicas, which `GetBlockInfo` leaves out. Empty if the token may not read
+/// The down or unreachable nodes, including former replicas, which `GetBlockInfo` does not query. Empty if the token may not read
 /// the cluster's health.
 async fn unreachable_nodes(client: &Client) -> BTreeSet<String> {
     let nodes = client.cluster_health().await.into_iter().flat_map(|health| health.nodes);
@@ -529,7 +529,7 @@ fn block_details(node: &str, info: &BlockDetails) -> String {
 }
 
 /// Reports the data that `meta trust` would lose on this node, and asks for confirmation.
-async fn trust_preview(client: &Client, node: &str, on: &OnNodes) -> Report {
+async fn trust_preview(client: &Client, node: &str, on: &NodeSelector) -> Report {
     let (json, lines) = match get::<MetadataTrustPreview>(client, Endpoint::GetMetadataTrustPreview, on).await
     {
         Ok((json, PerNode { success, error })) => {
@@ -548,13 +548,13 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
     let on = match command {
         MetaCommand::Snapshot { on } => on,
         MetaCommand::Trust { node, yes } => {
-            let on = OnNodes { node: Some(node.clone()) };
+            let on = NodeSelector { node: Some(node.clone()) };
             if !yes {
                 return Ok(trust_preview(client, node, &on).await);
             }
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, responses) =
-                change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
+                post_mutation::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
             return Ok(report(
                 json,
                 success_message("Metadata marked as complete", &responses),
@@ -563,7 +563,7 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
         }
     };
     let (json, responses) =
-        change::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
+        post_mutation::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
     let mut table = Table::new(&["Node", "Snapshot", ">Size", ">Entries"]);
     for (node, snapshot) in &responses.success {
         table.row([

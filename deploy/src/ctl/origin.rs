@@ -220,7 +220,7 @@ fn show(origin: &BucketOrigin) -> String {
 }
 
 /// Returns the next page's cursor. Fails if the cursor repeats.
-pub(super) fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
+pub(super) fn next_cursor(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
     let is_new = next.as_ref().is_none_or(|next| seen.insert(next.clone()));
     anyhow::ensure!(is_new, "the other store's listing repeats a continuation token and would never end");
     Ok(next)
@@ -248,7 +248,7 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
     let (mut comparison, mut cursors) = (Comparison::default(), BTreeSet::new());
     loop {
         comparison.add(client.post_as(Endpoint::VerifyBucketOrigin, &[], &request).await?.1);
-        request.after = advance(&mut cursors, comparison.next.take())?;
+        request.after = next_cursor(&mut cursors, comparison.next.take())?;
         if request.after.is_none() {
             break;
         }
@@ -309,7 +309,7 @@ impl Exporter {
             round.same += page.same;
             round.first_sent = round.first_sent.or(page.first_sent);
             round.feed_position = round.feed_position.or(page.feed_position);
-            request.after = advance(&mut cursors, page.next)?;
+            request.after = next_cursor(&mut cursors, page.next)?;
             if request.after.is_none() {
                 return Ok(round);
             }
@@ -350,12 +350,12 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
     let (mut total, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
     loop {
         let round = exporter.round().await?;
-        let is_equal = round.copied + round.deleted == 0;
+        let is_in_sync = round.copied + round.deleted == 0;
         total.copied += round.copied;
         total.bytes += round.bytes;
         total.deleted += round.deleted;
         total.same = round.same;
-        if !options.yes || is_equal && !options.follow {
+        if !options.yes || is_in_sync && !options.follow {
             break;
         }
         repeats = if round.first_sent == previous { repeats + 1 } else { 1 };
@@ -371,7 +371,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
         if let Some(position) = round.feed_position {
             exporter.follow(position).await?;
             previous = None;
-        } else if is_equal {
+        } else if is_in_sync {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -14,7 +14,7 @@ use hayloft_proto::admin::Endpoint;
 use serde_json::json;
 
 /// A Monte Carlo run ends after this many simulated losses, which gives a standard error of 1.6 %.
-const MONTE_CARLO_CASES: u64 = 4000;
+const MONTE_CARLO_LOSSES: u64 = 4000;
 /// The smallest accepted disk size. A smaller value indicates a missing unit, or a number that was split at a decimal comma.
 const MIN_DISK_BYTES: u64 = 10_000_000;
 
@@ -38,31 +38,31 @@ pub struct Options {
     #[arg(long, default_value_t = 1, requires = "check")]
     seed: u64,
     /// Yearly failure rate of a disk [default: 2%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     disk_failure: Option<f64>,
     /// Yearly rate at which a disk gets a bad sector [default: 3%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     bad_sectors: Option<f64>,
     /// Yearly rate at which a site is destroyed [default: 1%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     site_loss: Option<f64>,
     /// Fraction of the time that a site is offline [default: 1%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     site_downtime: Option<f64>,
     /// Time until a failed disk is replaced; a bare number means days [default: 7d]
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_secs)]
     disk_wait: Option<u64>,
     /// Time until a destroyed site is replaced; a bare number means days [default: 30d]
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_secs)]
     site_wait: Option<u64>,
     /// The nodes' `scrub_interval`; a bare number means days [default: 30d]
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_secs)]
     scrub_interval: Option<u64>,
     /// Fraction of the usable space that is used [default: 80%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     fill: Option<f64>,
     /// Fraction of each uplink that is free for repair [default: 50%]
-    #[arg(long, value_name = "PERCENT", value_parser = fraction)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percentage)]
     repair_share: Option<f64>,
     /// The nodes' `resync_bandwidth`, in bytes per second [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = bytes_per_sec)]
@@ -94,7 +94,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     if options.check {
         let mut runs: Vec<Simulated> = Vec::new();
         for (i, estimate) in plan.schemes.iter().enumerate() {
-            runs.push(plan::simulate(&request, estimate.scheme, options.seed, MONTE_CARLO_CASES)?);
+            runs.push(plan::simulate(&request, estimate.scheme, options.seed, MONTE_CARLO_LOSSES)?);
             report.json["schemes"][i]["monteCarlo"] = json!(runs[i]);
         }
         report.text += &text::check(&plan, &runs, options.seed);
@@ -157,7 +157,7 @@ impl Options {
             let is_new = sites.iter().all(|site| site.name != *name);
             let site = find_or_add_site(&mut sites, name);
             site.witness = true;
-            // Assume that a witness added to a running cluster has no gateway, so that the plan still reflects a single-gateway risk.
+            // Assume that a witness added to a running cluster has no gateway, so that it cannot hide the risk of having only one gateway.
             site.no_gateway |= is_new && self.home.is_empty();
         }
         for uplink in &self.uplink {
@@ -225,12 +225,12 @@ fn bytes_per_sec(text: &str) -> Result<u64, UnitError> {
     parse_size(text.strip_suffix("/s").unwrap_or(text))
 }
 
-fn seconds(text: &str) -> Result<u64, UnitError> {
+fn parse_secs(text: &str) -> Result<u64, UnitError> {
     Ok(parse_duration_in(text, TimeUnit::Days)?.as_secs())
 }
 
 /// Parses a percentage into a fraction from 0 to 1. The `%` sign is required, because `1` could be 1 % or 100 %.
-fn fraction(text: &str) -> Result<f64, &'static str> {
+fn parse_percentage(text: &str) -> Result<f64, &'static str> {
     let number = if text == "0" { Some(text) } else { text.trim().strip_suffix('%') };
     let percent = number.and_then(|number| number.trim().parse::<f64>().ok());
     let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
@@ -254,9 +254,9 @@ mod tests {
 
     #[test]
     fn a_percentage_needs_its_sign() {
-        assert_eq!(["50%", "25 %", "0"].map(fraction), [Ok(0.5), Ok(0.25), Ok(0.0)]);
+        assert_eq!(["50%", "25 %", "0"].map(parse_percentage), [Ok(0.5), Ok(0.25), Ok(0.0)]);
         for text in ["2", "0.02", "NaN%", "inf%", "-1%", "101%", "%"] {
-            assert!(fraction(text).is_err(), "{text}");
+            assert!(parse_percentage(text).is_err(), "{text}");
         }
     }
 

@@ -100,7 +100,7 @@ fn name(node: &LayoutNodeProgress) -> String {
     node.hostname.as_ref().map_or(id.clone(), |hostname| format!("{hostname} ({})", &id[..8]))
 }
 
-/// What a node has left to do, in words.
+/// Describes a node's remaining work in the layout change.
 fn remaining_work(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
     let mut parts = Vec::new();
     if !node.is_up {
@@ -262,7 +262,7 @@ impl ProgressDisplay {
         let (done, total) = partitions(history);
         let is_new_phase = self.start.is_none_or(|(epoch, _, _)| epoch != history.epoch);
         let (_, since, done_at_start) = match self.start {
-            // Until they report on the new change, nodes show the completed previous one. The estimate restarts when the count drops.
+            // Restart the estimate if the count drops: at the start of a change, nodes still report the previous change's final counts.
             Some(start @ (_, _, done_at_start)) if !is_new_phase && done_at_start <= done => start,
             _ => *self.start.insert((history.epoch, Instant::now(), done)),
         };

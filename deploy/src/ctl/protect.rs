@@ -1,7 +1,7 @@
 //! Protected buckets for backups, and point-in-time restore: `hayloft bucket create --protect`, `hayloft bucket restore`.
 
 use super::find::{bucket_label, find_exact_bucket};
-use super::key::lifetime;
+use super::key::parse_lifetime;
 use super::report::Report;
 use crate::client::Client;
 use anyhow::Context as _;
@@ -33,14 +33,14 @@ pub struct RestoreOptions {
 
 /// Parses `--protect`. The value must be a whole number of days, because lifecycle rules have no smaller unit.
 pub(super) fn days(text: &str) -> Result<u32, String> {
-    let days = parse_whole(&format_duration(lifetime(text)?), TimeUnit::Days);
+    let days = parse_whole(&format_duration(parse_lifetime(text)?), TimeUnit::Days);
     days.ok()
         .and_then(|days| u32::try_from(days).ok())
         .ok_or_else(|| "it must be whole days, such as 30d or 4w".to_owned())
 }
 
 /// The settings under which any change by the bucket's keys can be undone for `days` days.
-fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde_json::Error> {
+fn protection_settings(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde_json::Error> {
     let policy = json!({"Version": "2012-10-17", "Statement": [{
         "Sid": "HayloftProtect",
         "Effect": "Deny",
@@ -86,7 +86,7 @@ fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde
     ])
 }
 
-/// Protects a new bucket, and makes a key that may use it.
+/// Applies the protection settings to a new bucket and creates an access key for it. `shows_settings` prints the key as client configuration.
 pub(super) async fn protect(
     client: &Client,
     name: &str,
@@ -122,7 +122,7 @@ pub(super) async fn protect(
 }
 
 async fn apply_protection(client: &Client, name: &str, id: BucketId, days: u32) -> anyhow::Result<()> {
-    for (setting, value) in protection(name, days)? {
+    for (setting, value) in protection_settings(name, days)? {
         client.put_setting(id, setting, value).await?;
     }
     Ok(())
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn protection_settings_pass_validation() {
-        for (name, value) in protection("backups", 30).unwrap() {
+        for (name, value) in protection_settings("backups", 30).unwrap() {
             let kind = Kind::named(name).expect(name);
             assert!(kind.encode_json(value.to_string().as_bytes()).is_ok(), "{name}");
         }

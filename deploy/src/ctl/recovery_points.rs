@@ -3,8 +3,8 @@
 //! A recovery point is a snapshot that a storage node keeps of its own data, as protection against ransomware and mistakes.
 
 use super::find::confirm;
-use super::operate::{OnNodes, change, get};
-use super::report::{Report, ago, span};
+use super::operate::{NodeSelector, get, post_mutation};
+use super::report::{Report, ago, format_secs};
 use super::signer::Signer;
 use super::table::{Table, printable};
 use crate::client::Client;
@@ -27,18 +27,18 @@ use std::time::Duration;
 
 const HOW_TO_ENABLE: &str =
     "To keep each day's data recoverable for a week, run `hayloft recovery-points enable`.";
-const NO_NEW_POINT: &str =
+const NEXT_POINT_NOTICE: &str =
     "A node has no new point until its next daily one, or until you run `hayloft recovery-points take`.";
 
 /// Commands about recovery points.
 #[derive(Subcommand, Debug)]
 pub enum RecoveryCommand {
     /// List each node's points, their age and the space that they hold (the default)
-    List(OnNodes),
+    List(NodeSelector),
     /// Turn daily points on. Only a node's own configuration can turn them off again
-    Enable(OnNodes),
+    Enable(NodeSelector),
     /// Take an extra point now
-    Take(OnNodes),
+    Take(NodeSelector),
     /// Delete points before they expire, to free their space; needs the recovery key. Without --yes, shows what would be lost
     Release(Release),
 }
@@ -57,7 +57,7 @@ pub struct Release {
     #[arg(long, group = "points")]
     all: bool,
     #[command(flatten)]
-    on: OnNodes,
+    on: NodeSelector,
     /// File that holds the recovery key [env: HAYLOFT_RECOVERY_KEY holds the key itself] [default: ask on the terminal]
     #[arg(long, value_name = "FILE")]
     recovery_key_file: Option<PathBuf>,
@@ -87,11 +87,11 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
     // No timeout, because a node's first recovery point copies all its metadata.
     let no_timeout = client.without_timeout();
     match command {
-        None => list(client, &names, &OnNodes::default()).await,
+        None => list(client, &names, &NodeSelector::default()).await,
         Some(RecoveryCommand::List(on)) => list(client, &names, on).await,
         Some(RecoveryCommand::Enable(on)) => {
             let (json, responses) =
-                change::<()>(&no_timeout, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
+                post_mutation::<()>(&no_timeout, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
             let mut text = String::new();
             for id in responses.success.keys() {
                 let _ = writeln!(text, "Recovery points are on for {}.", names.label(*id));
@@ -103,7 +103,7 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
         }
         Some(RecoveryCommand::Take(on)) => {
             let (json, taken) =
-                change::<RecoveryPointInfo>(&no_timeout, Endpoint::CreateRecoveryPoint, on, &json!({}))
+                post_mutation::<RecoveryPointInfo>(&no_timeout, Endpoint::CreateRecoveryPoint, on, &json!({}))
                     .await?;
             let mut table = Table::new(&["Node", "New recovery point"]);
             for (id, point) in taken.success {
@@ -115,7 +115,7 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
     }
 }
 
-async fn list(client: &Client, names: &NodeNames, on: &OnNodes) -> anyhow::Result<Report> {
+async fn list(client: &Client, names: &NodeNames, on: &NodeSelector) -> anyhow::Result<Report> {
     let (json, nodes) = get::<NodeRecoveryPoints>(client, Endpoint::ListRecoveryPoints, on).await?;
     let mut text = summaries(nodes.success.iter().map(|(id, node)| (names.label(*id), Ok(&node.summary))));
     let points = points_table(names, &nodes.success);
@@ -133,9 +133,9 @@ fn points_table(names: &NodeNames, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>)
     for (id, node) in nodes {
         for point in &node.points {
             let expires = match point.expires_in_secs {
-                Some(secs) => format!("in {}", span(secs)),
+                Some(secs) => format!("in {}", format_secs(secs)),
                 None if node.summary.is_frozen => "never: the node was removed".to_owned(),
-                None => format!("{} after the next daily point", span(node.retention_secs)),
+                None => format!("{} after the next daily point", format_secs(node.retention_secs)),
             };
             let kind = if point.is_daily { "daily" } else { "extra" };
             table.row([
@@ -182,7 +182,7 @@ fn summary_cells(summary: &RecoverySummary) -> [String; 6] {
         count if !summary.is_enabled => (format!("off, {count} left"), String::new()),
         count => (
             count.to_string(),
-            summary.next_in_secs.map_or("after a change".to_owned(), |secs| format!("in {}", span(secs))),
+            summary.next_in_secs.map_or("after a change".to_owned(), |secs| format!("in {}", format_secs(secs))),
         ),
     };
     let [oldest, newest] =
@@ -212,7 +212,7 @@ pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> 
     format!("\n{}", summaries(nodes))
 }
 
-/// Returns a recovery point's ID and its time in milliseconds, which identify the point in a signed release order.
+/// Returns a recovery point's ID and its time in milliseconds, which identify the point in a signed request to release (delete) it.
 fn id_and_time(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
     let taken_ms =
         point.taken.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
@@ -248,7 +248,7 @@ impl Release {
         Ok(())
     }
 
-    /// Checks `--node` against the signed roster, because the gateway could have answered with other nodes.
+    /// Checks `--node` against the signed roster, because a compromised gateway could substitute another node.
     fn check_node(&self, roster: &Roster, id: NodeId) -> anyhow::Result<()> {
         let Some(selector) = &self.on.node else { return Ok(()) };
         let has_name = roster.member(id).is_some_and(|member| member.name.eq_ignore_ascii_case(selector));
@@ -283,7 +283,7 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
     let what =
         "delete these recovery points, and with them all deleted or overwritten data that only they have";
     if let Err(refusal) = confirm(options.yes, what) {
-        let text = format!("{preview}\n{NO_NEW_POINT}\n");
+        let text = format!("{preview}\n{NEXT_POINT_NOTICE}\n");
         return Ok(Report {
             json: serde_json::to_value(&selected)?,
             text,
@@ -314,7 +314,7 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
         let _ = writeln!(text, "Recovery points released on {}: {}.", names.label(*id), released.count);
     }
     if !text.is_empty() {
-        let _ = writeln!(text, "Space that no other point needs is freed in the background.\n{NO_NEW_POINT}");
+        let _ = writeln!(text, "Space that no other point needs is freed in the background.\n{NEXT_POINT_NOTICE}");
     }
     Ok(names.report(serde_json::to_value(&responses)?, text, &responses.error))
 }

@@ -69,7 +69,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         };
         confirm(options.yes, &format!("cut {name} off from the cluster for good{pause}"))?;
     }
-    // Remove by key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
+    // Identify the target by public key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
     let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
     let mut request =
         RemoveMachine { name: key.map_or(request.name, NodeId::to_string), dry_run: false, ..request };
@@ -79,7 +79,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         let target = machines::find(signer.roster(), &options.name)?;
         check_removal(&plan, &target, signer.roster())?;
         sign_removal(&mut signer, options, &plan, &target)?;
-        // Identify the machine by its gateway's key: a gateway can remove its own node in the meantime, but not itself.
+        // Use the gateway's key, not the storage node's: a compromised gateway could remove its node from the roster first, but cannot remove itself.
         if let Some(gateway) = target.machine().and_then(|machine| machine.gateway) {
             request.name = gateway.to_string();
         }
@@ -121,11 +121,11 @@ fn check_removal(plan: &RemovedMachine, target: &Target, roster: &Roster) -> any
         Some(member) => member.name == plan.name && !member.role.is_gateway(),
         None => roster.is_removed(key) || roster.invitation(key).is_some(),
     };
-    let is_same = plan.name == target.name()
+    let is_same_target = plan.name == target.name()
         && plan.is_invitation == target.machine().is_none()
         && (keys.is_empty() || !plan.keys.is_empty());
     check_plan(
-        is_same && plan.keys.iter().all(|key| keys.contains(key) || is_harmless(*key)),
+        is_same_target && plan.keys.iter().all(|key| keys.contains(key) || is_harmless(*key)),
         "to revoke other keys",
     )
 }
@@ -149,7 +149,7 @@ fn sign_removal(
     if keys.is_empty() {
         // The machine is already removed. Restart the review only to pause clients, because a restart discards earlier confirmations.
         if options.pause_clients && !were_clients_paused {
-            confirm(options.yes, review::PAUSE_CLIENTS)?;
+            confirm(options.yes, review::PAUSE_CLIENTS_PROMPT)?;
             signer.start_review(true)?;
         }
         return Ok(());

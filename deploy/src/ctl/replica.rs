@@ -2,7 +2,7 @@
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
-use super::origin::{advance, differences, truncated_section};
+use super::origin::{next_cursor, differences, truncated_section};
 use super::report::Report;
 use super::table::printable;
 use crate::client::Client;
@@ -55,21 +55,21 @@ struct LostObject {
     upload: Option<String>,
 }
 
-/// Compares the bucket with its replica, page by page. Calls `restorable` with the keys that can be restored from the replica.
+/// Compares the bucket with its replica, page by page. Calls `on_restorable` with the keys that can be restored from the replica.
 async fn compare(
     client: &Client,
     bucket_id: BucketId,
     deep: bool,
-    mut restorable: impl FnMut(Vec<String>),
+    mut on_restorable: impl FnMut(Vec<String>),
 ) -> anyhow::Result<ReplicaComparison> {
     let mut request = VerifyReplica { bucket_id, deep, after: None };
     let (client, mut comparison, mut cursors) =
         (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
     loop {
         let mut page: ReplicaComparison = client.post_as(Endpoint::VerifyReplica, &[], &request).await?.1;
-        restorable(std::mem::take(&mut page.restorable));
+        on_restorable(std::mem::take(&mut page.restorable));
         comparison.add(page);
-        request.after = advance(&mut cursors, comparison.next.take())?;
+        request.after = next_cursor(&mut cursors, comparison.next.take())?;
         if request.after.is_none() {
             return Ok(comparison);
         }

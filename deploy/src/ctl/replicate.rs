@@ -46,10 +46,10 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     let prefix = options.prefix.as_deref().unwrap_or_default();
     let setting =
         options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
-    let mut tested = None;
+    let mut test_summary = None;
     if let Some(rules) = setting.as_ref().filter(|_| !options.force) {
         check_other_buckets(client, &bucket, rules).await?;
-        tested = Some(test_destination(client, &bucket, rules).await?);
+        test_summary = Some(test_destination(client, &bucket, rules).await?);
     }
     let result = setting::put(client, &bucket, Replication::NAME, json!(setting)).await;
     if result.is_err()
@@ -64,7 +64,7 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     let mut pairs = vec![replication];
     pairs.extend(is_replaced.then_some(("Replaces", before)));
     let mut text = fields(&pairs);
-    if let Some(message) = tested {
+    if let Some(message) = test_summary {
         let _ = writeln!(text, "{}", printable(&message));
     }
     if !options.off {
@@ -108,8 +108,8 @@ async fn check_other_buckets(
     let (_, targets) = client.get_as::<Vec<TargetInfo>>(Endpoint::ListTargets, &[]).await?;
     let address = targets.iter().find(|target| target.name == rules.target()).map(|target| &target.address);
     for target in targets.iter().filter(|target| Some(&target.address) == address) {
-        for user in target.used_by.iter().filter(|user| user.id != bucket.id) {
-            let json = client.get(Endpoint::GetBucketInfo, &[("id", &user.id.to_string())]).await?;
+        for other_bucket in target.used_by.iter().filter(|other_bucket| other_bucket.id != bucket.id) {
+            let json = client.get(Endpoint::GetBucketInfo, &[("id", &other_bucket.id.to_string())]).await?;
             let other_rules = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
             let Some(other_rules) = other_rules.filter(|other_rules| other_rules.target() == target.name)
             else {
@@ -119,13 +119,13 @@ async fn check_other_buckets(
                 !conflict(rules, &other_rules),
                 "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
                  would delete the other's copies. Choose another destination or prefix, or add --force",
-                printable(&user.name)
+                printable(&other_bucket.name)
             );
             if !overlaps(rules, &other_rules).is_empty() {
                 warn(&format!(
                     "the bucket `{}` is replicated to the same destination. Objects with equal keys overwrite each other's copies, \
                      and a repair can fetch the other bucket's. Give each bucket its own destination or prefix",
-                    printable(&user.name)
+                    printable(&other_bucket.name)
                 ));
             }
         }

@@ -88,12 +88,12 @@ impl ProgressLine {
     }
 }
 
-pub(super) fn span(seconds: u64) -> String {
+pub(super) fn format_secs(seconds: u64) -> String {
     human_duration(Duration::from_secs(seconds))
 }
 
 pub(crate) fn ago(seconds: u64) -> String {
-    format!("{} ago", span(seconds))
+    format!("{} ago", format_secs(seconds))
 }
 
 /// Lines of `name: value`, aligned.

@@ -12,7 +12,7 @@ use hayloft_proto::admin::{ConfirmReview, Endpoint, ReviewInfo};
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-pub(super) const PAUSE_CLIENTS: &str = "start a new review, and refuse all access keys, admin tokens and anonymous requests until you confirm them";
+pub(super) const PAUSE_CLIENTS_PROMPT: &str = "start a new review, and refuse all access keys, admin tokens and anonymous requests until you confirm them";
 
 /// Commands about the review.
 #[derive(Subcommand, Debug)]
@@ -46,7 +46,7 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
                 .await?
         }
         Some(ReviewCommand::PauseClients { yes, recovery_key_file }) => {
-            confirm(*yes, PAUSE_CLIENTS)?;
+            confirm(*yes, PAUSE_CLIENTS_PROMPT)?;
             // Check that the gateway supports reviews. Release 0.3 does not: it would accept the signed roster entry and ignore it.
             client.get(Endpoint::GetReview, &[]).await?;
             let mut signer = Signer::new(client, recovery_key_file.as_deref()).await?;
@@ -81,9 +81,9 @@ pub(super) fn show(info: &ReviewInfo) -> String {
         return "No item is left. End the review with `hayloft review confirm --all`.\n".to_owned();
     }
     let mut text = "A removed gateway could have created or changed any of these:\n".to_owned();
-    for kind in info.items.chunk_by(|a, b| a.advice == b.advice) {
-        let _ = writeln!(text, "\n{}", printable(&kind[0].advice));
-        for item in kind {
+    for group in info.items.chunk_by(|a, b| a.advice == b.advice) {
+        let _ = writeln!(text, "\n{}", printable(&group[0].advice));
+        for item in group {
             let state = if item.is_paused { "paused" } else { "ACTIVE" };
             let _ = writeln!(text, "  {state}  {}: {}", printable(&item.id), printable(&item.description));
         }

@@ -4,7 +4,7 @@
 use super::find::confirm;
 use super::layout_text::{has_staged, show_current};
 use super::report::{Report, warn};
-use super::signer::{Signer, check_plan, roster_in};
+use super::signer::{Signer, check_plan, decode_roster};
 use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, options: &RequireSignatures) -> anyhow:
             refusal: Some("signatures cannot be required yet, so nothing was changed".to_owned()),
         });
     }
-    let shown = roster_in(&info)?;
+    let shown = decode_roster(&info)?;
     let text = preview(&shown, &client.get_as(Endpoint::GetClusterLayout, &[]).await?.1);
     if let Err(refusal) = confirm(options.yes, CONFIRMATION_TEXT) {
         return Ok(Report { json, text, refusal: Some(refusal.to_string()) });
@@ -71,7 +71,7 @@ pub(super) async fn run(client: &Client, options: &RequireSignatures) -> anyhow:
 }
 
 /// Formats the gateways and the layout that the command will confirm. The gateways are read from the roster (the signed membership list),
-/// because the signature applies to the roster.
+/// so that the operator reviews exactly what will be signed.
 fn preview(roster: &Roster, layout: &ClusterLayout) -> String {
     let mut gateways = Table::new(&["Gateway", "Zone", "Key"]);
     for gateway in roster.gateways() {

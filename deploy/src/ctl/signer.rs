@@ -1,4 +1,4 @@
-//! Signs changes to the roster (the cluster's membership list) and orders to release recovery points. Both are signed with the recovery
+//! Signs roster (cluster membership) changes, and the requests that release (delete) recovery points. Both use the recovery
 //! key, which never leaves this process.
 //!
 //! The responding gateway may be compromised. Signed content is therefore derived from the command line and the signed roster, never from a
@@ -20,9 +20,9 @@ use hayloft_proto::{message, release_order};
 use std::path::Path;
 
 /// Refuses to sign if the gateway's plan is not what the user asked for. `difference` completes "the gateway proposed".
-pub(super) fn check_plan(is_as_asked: bool, difference: &str) -> anyhow::Result<()> {
+pub(super) fn check_plan(matches_request: bool, difference: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
-        is_as_asked,
+        matches_request,
         "nothing was signed, because the gateway proposed {difference}, which you did not ask for. Try again. If it repeats, that gateway \
          may be compromised: use another one"
     );
@@ -30,7 +30,7 @@ pub(super) fn check_plan(is_as_asked: bool, difference: &str) -> anyhow::Result<
 }
 
 /// Decodes the roster of a GetRoster response. This does not check the roster's root key against the recovery key.
-pub(super) fn roster_in(info: &RosterInfo) -> anyhow::Result<Roster> {
+pub(super) fn decode_roster(info: &RosterInfo) -> anyhow::Result<Roster> {
     Ok(Roster::decode(&BASE64.decode(info.roster.as_ref().context("this cluster has no roster")?)?)?)
 }
 
@@ -45,7 +45,7 @@ impl Signer {
     pub(crate) async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
         // Fetch the roster after the prompt for the key, so that the roster does not become stale while the prompt waits.
         let key = recovery_key::read(file)?;
-        let roster = roster_in(&client.roster().await?)?;
+        let roster = decode_roster(&client.roster().await?)?;
         anyhow::ensure!(
             roster.authority().root == key.root_key().id(),
             "this recovery key belongs to another cluster: use the one that `hayloft init` gave for cluster {}",
@@ -75,11 +75,11 @@ impl Signer {
         if self.roster.key_state().newest == self.fetched.key_state().newest {
             return String::new();
         }
-        let without: Vec<NodeId> = self.roster.gateways_without_key().map(|gateway| gateway.id).collect();
+        let without_key: Vec<NodeId> = self.roster.gateways_without_key().map(|gateway| gateway.id).collect();
         let names: Vec<_> = self
             .roster
             .gateways()
-            .filter(|gateway| !without.contains(&gateway.id))
+            .filter(|gateway| !without_key.contains(&gateway.id))
             .map(|gateway| printable(&gateway.name))
             .collect();
         format!(
@@ -109,7 +109,7 @@ impl Signer {
         BASE64.encode(self.roster.encode_missing_in(&self.fetched))
     }
 
-    /// An encoded order for `node` to release recovery points, each given by its ID and time.
+    /// Signs and encodes a request for `node` to release recovery points, each given by its ID and time.
     pub(super) fn release_order(&self, node: NodeId, points: Vec<(u64, u64)>) -> String {
         let cluster = self.roster.authority().cluster;
         BASE64.encode(message::encode(&release_order::sign(&self.key, cluster, node, points)))

@@ -51,7 +51,7 @@ enum SnapshotCommand {
         /// Name or id of the bucket
         bucket: String,
         /// Interval in whole hours, such as 6h or 1d; a bare number is hours, and 0 stops the schedule
-        #[arg(long, value_name = "TIME", value_parser = hours)]
+        #[arg(long, value_name = "TIME", value_parser = parse_hours)]
         every: u32,
         /// Number of scheduled snapshots to keep
         #[arg(long, default_value_t = 30)]
@@ -59,7 +59,7 @@ enum SnapshotCommand {
     },
 }
 
-fn hours(text: &str) -> Result<u32, String> {
+fn parse_hours(text: &str) -> Result<u32, String> {
     let hours = parse_whole(text, TimeUnit::Hours).map_err(|error| error.to_string())?;
     u32::try_from(hours).map_err(|_| "the interval is too long".to_owned())
 }

@@ -2,7 +2,7 @@
 
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
-use super::report::{Report, ago, fields, show_steps, span};
+use super::report::{Report, ago, fields, show_steps, format_secs};
 use super::table::{Table, printable};
 use super::{encryption, feed, recovery_points, status_bandwidth};
 use crate::client::{Client, read};
@@ -41,7 +41,7 @@ pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
 }
 
 fn state(node: &Node, health: &ClusterHealth) -> String {
-    let state = health.nodes.iter().find(|known| known.id == node.id).map(|known| known.state);
+    let state = health.nodes.iter().find(|reported| reported.id == node.id).map(|reported| reported.state);
     let up = match state {
         _ if node.removed => return "REMOVED".into(),
         Some(NodeState::Unreachable) => return "UNREACHABLE".into(),
@@ -53,7 +53,7 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     let blocks = node.resync_queue_len.unwrap_or(0);
     match (node.is_up, node.last_seen_secs_ago) {
         (true, _) if blocks > 0 => {
-            let left = node.resync_secs_left.map(|secs| format!(", about {}", span(secs)));
+            let left = node.resync_secs_left.map(|secs| format!(", about {}", format_secs(secs)));
             format!("{up}, resyncing {blocks} blocks{}", left.unwrap_or_default())
         }
         (true, _) if node.draining => format!("{up}, draining"),
@@ -78,7 +78,7 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
         // A node that has announced its host name but no address has no open port.
         let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
-        let hosting = health.nodes.iter().find(|known| known.id == node.id).and_then(|known| known.hosting);
+        let hosting = health.nodes.iter().find(|reported| reported.id == node.id).and_then(|reported| reported.hosting);
         let capacity = role.and_then(|role| role.capacity).map(|bytes| {
             let limit = hosting.and_then(|hosting| hosting.limit_bytes).filter(|limit| *limit != bytes);
             let offer = limit.map(|limit| format!(" (host offers {})", human_size(limit)));
@@ -183,7 +183,7 @@ fn usable_space(capacity: &Capacity) -> String {
     format!("{standard}, limited by {}{}", capacity.limited_by, coded.unwrap_or_default())
 }
 
-/// The status fields for erasure coding and for the witness, a node that stores metadata and spools blocks during an outage.
+/// The status fields for erasure coding (to *trim* is to replace a full copy with a fragment) and for the witness, which spools blocks in an outage.
 fn coding_and_witness_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
     let Some(shares) = &health.shares else { return Vec::new() };
     let mut pairs = Vec::new();
@@ -225,21 +225,21 @@ fn spool(witness: &WitnessStatus) -> String {
     if witness.spool_state == SpoolState::Full {
         text += "; FULL";
     } else if let Some(secs) = witness.full_in_secs {
-        let _ = write!(text, "; full in about {}", span(secs));
+        let _ = write!(text, "; full in about {}", format_secs(secs));
     }
     text
 }
 
 /// Formats the health status, followed by the gateway's summary.
 pub(super) fn verdict(health: &ClusterHealth) -> String {
-    let word = match health.status {
+    let label = match health.status {
         HealthStatus::Healthy => "healthy",
         HealthStatus::Degraded => "degraded",
         HealthStatus::Unavailable if health.partitions == 0 => "not set up",
         HealthStatus::Unavailable => "UNAVAILABLE",
     };
     // Gateways before 0.3 send no summary.
-    if health.summary.is_empty() { word.to_owned() } else { format!("{word}. {}", health.summary) }
+    if health.summary.is_empty() { label.to_owned() } else { format!("{label}. {}", health.summary) }
 }
 
 /// Formats each problem with its advice, followed by the warnings.

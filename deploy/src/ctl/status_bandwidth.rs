@@ -1,6 +1,6 @@
 //! Formats the cross-zone bandwidth table of `hayloft status`.
 
-use super::report::span;
+use super::report::format_secs;
 use super::table::{Table, printable};
 use hayloft_common::config::bandwidth::human_rate;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
@@ -55,7 +55,7 @@ fn cells(rate: Option<TransferRate>, is_up: bool) -> [String; 2] {
 
 fn catch_up(CatchUp { blocks, secs, is_syncing }: CatchUp) -> String {
     let backlog = format!("{blocks} {}", if blocks == 1 { "block" } else { "blocks" });
-    match secs.map(|secs| span(secs.max(1))) {
+    match secs.map(|secs| format_secs(secs.max(1))) {
         _ if blocks == 0 && is_syncing => "syncing".into(),
         _ if blocks == 0 => "up to date".into(),
         Some(time) => format!("{} {time} ({backlog})", if is_syncing { "at least" } else { "about" }),
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn bandwidth_is_shown_for_limited_old_and_failed_machines() {
+    fn table_shows_rate_limits_unknown_rates_and_down_machines() {
         let limited = json!({"bytesPerSec": 487_500, "limitBytesPerSec": 500_000});
         let zones = [
             zone("lyon", true, &limited, &json!({"blocks": 900, "secs": 1800, "isSyncing": false})),

@@ -500,7 +500,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn secret_files_are_read_as_editors_and_shells_save_them() {
+    fn secret_files_may_have_a_bom_crlf_or_utf16_encoding() {
         let dir = tempfile::tempdir().unwrap();
         let read = |bytes: &[u8], mode| {
             let path = dir.path().join("token");

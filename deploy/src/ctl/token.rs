@@ -1,7 +1,7 @@
 //! `hayloft token`: tokens for the admin API and the console.
 
 use super::find::{confirm, label, require_exact};
-use super::key::{expiry, expiry_after, lifetime};
+use super::key::{expiry, expiry_after, parse_lifetime};
 use super::report::{Report, fields};
 use super::table::Table;
 use crate::client::Client;
@@ -29,7 +29,7 @@ pub enum TokenCommand {
         #[arg(long, value_delimiter = ',', default_value = "*")]
         scope: Vec<String>,
         /// Expire after this time, such as 12h or 30d; a bare number is days [default: never]
-        #[arg(long, value_name = "TIME", value_parser = lifetime)]
+        #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         /// Print only the secret
         #[arg(short, long)]

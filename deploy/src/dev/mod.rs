@@ -46,7 +46,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     }
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let mut fleet = Fleet::new(&env, Some(dir.join("pids.json")));
-    // Biased so that a signal takes priority. `serve` is then dropped, and `stop` shuts the daemons down.
+    // Biased so that a signal takes priority. `serve` is then dropped, and `fleet.stop` shuts the daemons down.
     let outcome = tokio::select! {
         biased;
         () = stop.wait() => Ok(()),
@@ -73,7 +73,7 @@ async fn serve(
     if state.is_encrypted() {
         roster::complete(state, &ids, dir, env)?;
     }
-    announce_proxies(state, dir)?;
+    write_proxy_endpoints(state, dir)?;
     for node in &state.nodes {
         let offset = options.clock_offsets.iter().find(|(name, _)| *name == node.name).map(|(_, ms)| *ms);
         process::start(fleet, node, dir, options.log.as_deref(), offset)?;
@@ -91,7 +91,7 @@ async fn serve(
 }
 
 /// With `--fronts`, writes to `fronts.json` the address on which an external proxy must listen for each storage node.
-fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
+fn write_proxy_endpoints(state: &State, dir: &Path) -> anyhow::Result<()> {
     let proxies: Vec<ProxyEndpoint> = state
         .storage()
         .filter_map(|node| {

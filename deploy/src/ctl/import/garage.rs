@@ -1,4 +1,4 @@
-//! Import from Garage, through version 2 of its admin API, with which Hayloft's is compatible.
+//! Import from Garage, through version 2 of its admin API. Hayloft's admin API is compatible, so the same client is used.
 
 use super::plan::{Bucket, Key, Plan, Reader};
 use super::steps::ImportOptions;
@@ -11,9 +11,9 @@ use serde_json::json;
 use std::path::PathBuf;
 
 /// The longest bucket name that S3 allows.
-const MAX_NAME: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 /// The number of bucket id characters appended to a name to make it unique.
-const ID_SUFFIX: usize = 12;
+const ID_SUFFIX_LEN: usize = 12;
 
 /// Options of `hayloft import garage`.
 #[derive(Args, Debug)]
@@ -101,14 +101,14 @@ impl GarageBucket {
             return Some(name.clone());
         }
         let (_, name) = self.local_names().next()?;
-        let is_shared = all_buckets.iter().filter(|other| other.id != self.id).any(|other| {
+        let has_collision = all_buckets.iter().filter(|other| other.id != self.id).any(|other| {
             other.global_aliases.contains(name) || other.local_names().any(|(_, local)| local == name)
         });
-        if !is_shared {
+        if !has_collision {
             return Some(name.clone());
         }
-        let stem: String = name.chars().take(MAX_NAME - ID_SUFFIX - 1).collect();
-        let suffix: String = self.id.chars().take(ID_SUFFIX).collect();
+        let stem: String = name.chars().take(MAX_NAME_LEN - ID_SUFFIX_LEN - 1).collect();
+        let suffix: String = self.id.chars().take(ID_SUFFIX_LEN).collect();
         Some(format!("{}-{suffix}", stem.trim_end_matches('.')))
     }
 
@@ -139,7 +139,7 @@ fn add_bucket(plan: &mut Plan, source: &GarageBucket, all_buckets: &[GarageBucke
             error_document: site.error_document,
             routing_rules: site.routing_rules,
         }),
-        local: source.local_names().map(|(id, name)| (id.clone(), name.clone())).collect(),
+        local_aliases: source.local_names().map(|(id, name)| (id.clone(), name.clone())).collect(),
         ..Bucket::default()
     };
     for entry in &source.keys {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The principal of statements for anonymous callers.
 pub(super) const ANY_PRINCIPAL: &str = "*";
 /// The `Sid` prefix of imported statements, so that a repeated import replaces only those.
-const SID: &str = "Imported";
+const SID_PREFIX: &str = "Imported";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Key {
@@ -45,7 +45,7 @@ pub(super) struct Bucket {
     /// Statements of the bucket policy, by their principal: a key id or [`ANY_PRINCIPAL`].
     pub(super) statements: BTreeMap<String, Vec<Value>>,
     /// Local aliases, each visible to one key, as (key id, alias).
-    pub(super) local: Vec<(String, String)>,
+    pub(super) local_aliases: Vec<(String, String)>,
     pub(super) readers: Vec<Reader>,
 }
 
@@ -67,9 +67,9 @@ impl Bucket {
         parsed.map(drop)
     }
 
-    /// The bucket policy: the `existing` statements that no import wrote, then the imported ones.
+    /// The bucket policy: the `existing` statements, minus any from an earlier import, followed by this import's statements.
     pub(super) fn policy(&self, mut existing: Vec<Value>) -> String {
-        existing.retain(|statement| !statement["Sid"].as_str().is_some_and(|sid| sid.starts_with(SID)));
+        existing.retain(|statement| !statement["Sid"].as_str().is_some_and(|sid| sid.starts_with(SID_PREFIX)));
         // Merge identical statements of different keys into one, because a policy's size is limited.
         let mut shared: Vec<(&Value, Vec<&str>)> = Vec::new();
         for (principal, statements) in &self.statements {
@@ -83,7 +83,7 @@ impl Bucket {
         }
         for (number, (statement, principals)) in shared.into_iter().enumerate() {
             let mut statement = statement.clone();
-            statement["Sid"] = json!(format!("{SID}{number}"));
+            statement["Sid"] = json!(format!("{SID_PREFIX}{number}"));
             statement["Principal"] = json!({"AWS": principals});
             existing.push(statement);
         }
@@ -106,7 +106,7 @@ impl Plan {
         for bucket in &mut self.buckets {
             bucket.rights.retain(|id, _| is_known(id));
             bucket.statements.retain(|id, _| id == ANY_PRINCIPAL || is_known(id));
-            bucket.local.retain(|(id, _)| is_known(id));
+            bucket.local_aliases.retain(|(id, _)| is_known(id));
         }
     }
 }

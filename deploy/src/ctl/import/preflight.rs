@@ -61,8 +61,8 @@ async fn skip_reason(client: &Client, key: &Key) -> Result<Option<&'static str>,
     }
     let (_, existing) =
         client.get_as::<KeyInfo>(Endpoint::GetKeyInfo, &[("id", &key.id), ("showSecretKey", "true")]).await?;
-    let is_other = existing.secret_access_key.as_ref() != Some(&key.secret);
-    Ok(is_other.then_some("a key with this id and another secret exists here; it gets no rights"))
+    let has_different_secret = existing.secret_access_key.as_ref() != Some(&key.secret);
+    Ok(has_different_secret.then_some("a key with this id and another secret exists here; it gets no rights"))
 }
 
 pub(super) async fn bucket_state(

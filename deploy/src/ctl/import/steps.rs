@@ -33,7 +33,7 @@ pub struct ImportOptions {
     pub(super) yes: bool,
 }
 
-/// The buckets whose objects will be migrated, by name. In a dry run, each has the id of the key that could list it.
+/// The buckets whose objects will be migrated, by name. In a dry run, the value is the id of a key that listed the source bucket.
 type Migrations = BTreeMap<String, Option<String>>;
 
 fn describe(plan: &Plan, migrations: &Migrations) -> String {
@@ -53,7 +53,7 @@ fn describe(plan: &Plan, migrations: &Migrations) -> String {
             ANY_PRINCIPAL => "anonymous access by policy".to_owned(),
             key => format!("{key} by policy"),
         }));
-        parts.extend(bucket.local.iter().map(|(key, name)| format!("{key} calls it {name}")));
+        parts.extend(bucket.local_aliases.iter().map(|(key, name)| format!("{key} calls it {name}")));
         parts.extend(bucket.website.as_ref().filter(|site| site.enabled).map(|_| "website".to_owned()));
         parts.extend((bucket.quotas != Quotas::default()).then(|| "quota".to_owned()));
         parts.extend(migrations.get(&bucket.name).map(|key| match key {
@@ -225,7 +225,7 @@ async fn add_aliases(
     for name in bucket.aliases.iter().filter(|name| !info.global_aliases.contains(name)) {
         missing.push((name, Alias::Global { global_alias: name.clone() }));
     }
-    for (id, name) in &bucket.local {
+    for (id, name) in &bucket.local_aliases {
         if !info.keys.iter().any(|key| key.access_key_id == *id && key.bucket_local_aliases.contains(name)) {
             missing.push((name, Alias::Local { access_key_id: id.clone(), local_alias: name.clone() }));
         }

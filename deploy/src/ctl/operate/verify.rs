@@ -28,26 +28,26 @@ const LOST_BLOCK: &str = "block without a good copy on any node";
 const LOST_REFERENCE: &str = "version without its reference";
 const MISSING_BLOCK: &str = "missing block";
 const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
-const UNLISTED: &str = "block whose object does not fit in the list";
-const UNREACHABLE: &str = "replica unreachable";
-const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
+const LOSS_LIST_TRUNCATED: &str = "block whose object does not fit in the list";
+const REPLICA_UNREACHABLE: &str = "replica unreachable";
+const ACKNOWLEDGED_LIST_TRUNCATED: &str = "further acknowledged losses do not fit in the list";
 
 /// A list of unreadable objects in the report.
 struct LossList {
     kinds: &'static [&'static str],
     heading: &'static str,
-    field: &'static str,
+    json_field: &'static str,
 }
 
 const TO_RESTORE: LossList = LossList {
     kinds: &[LOST_BLOCK, LOST_REFERENCE, NEEDS_UNREACHABLE_NODE],
     heading: "Objects to restore",
-    field: "lostObjects",
+    json_field: "lostObjects",
 };
 const ACKNOWLEDGED: LossList = LossList {
     kinds: &["acknowledged loss"],
     heading: "Unreadable versions whose loss was acknowledged",
-    field: "acknowledgedLosses",
+    json_field: "acknowledgedLosses",
 };
 
 /// The advice to print for specific kinds of finding.
@@ -67,7 +67,7 @@ const ADVICE: [(&str, &str); 6] = [
         "Some objects cannot be read until an unreachable node returns, and are lost if it never does. Keep its disks.",
     ),
     (
-        UNLISTED,
+        LOSS_LIST_TRUNCATED,
         "The list of objects is not complete. Restore or purge those that it names, then verify again for the next ones.",
     ),
     (
@@ -133,11 +133,11 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             }
             for (lost, list) in &lists {
                 let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
-                json.insert(list.field.into(), objects.collect());
+                json.insert(list.json_field.into(), objects.collect());
             }
             let is_truncated = responses.success.values().any(|findings| {
-                findings.wrong.contains_key(UNLISTED)
-                    || findings.samples.iter().any(|sample| sample == ACKNOWLEDGED_UNLISTED)
+                findings.wrong.contains_key(LOSS_LIST_TRUNCATED)
+                    || findings.samples.iter().any(|sample| sample == ACKNOWLEDGED_LIST_TRUNCATED)
             });
             json.insert("isLostListComplete".into(), (!is_truncated).into());
         }
@@ -208,9 +208,9 @@ fn problems_by_kind(responses: &PerNode<Verification>) -> BTreeMap<&str, u64> {
 /// Counts the problems. If a node is down, "replica unreachable" findings are excluded: they only mean that the verification is incomplete.
 fn count_problems(responses: &PerNode<Verification>) -> u64 {
     let mut kinds = problems_by_kind(responses);
-    kinds.remove(UNLISTED);
+    kinds.remove(LOSS_LIST_TRUNCATED);
     if !responses.error.is_empty() {
-        kinds.remove(UNREACHABLE);
+        kinds.remove(REPLICA_UNREACHABLE);
     }
     kinds.values().sum()
 }
@@ -222,7 +222,7 @@ fn lost_block<'a>(list: &LossList, sample: &'a str) -> Option<(&'a str, &'a str)
     Some((object, block))
 }
 
-/// Maps each object that any node reported to one of its lost blocks.
+/// The unreadable objects that the nodes reported, each with one of its lost blocks.
 fn lost_objects<'a>(list: &LossList, responses: &'a PerNode<Verification>) -> BTreeMap<&'a str, &'a str> {
     let samples = responses.success.values().flat_map(|findings| &findings.samples);
     samples.filter_map(|sample| lost_block(list, sample)).collect()
@@ -409,7 +409,7 @@ mod tests {
 
     #[test]
     fn an_unreachable_replica_is_a_problem_unless_a_node_did_not_answer() {
-        let wrong = [(UNREACHABLE.to_owned(), 1)].into();
+        let wrong = [(REPLICA_UNREACHABLE.to_owned(), 1)].into();
         let success = [(NodeId([1; 32]), Verification { wrong, ..Verification::default() })].into();
         let mut responses = PerNode { success, error: BTreeMap::new() };
         assert_eq!(count_problems(&responses), 1);

@@ -6,8 +6,8 @@ use hayloft_common::plan::{Plan, PlanSite, SchemeEstimate, Simulated};
 use std::fmt::Write as _;
 
 /// The minimum number of simulated losses for a comparison. With fewer, sampling error alone can reach 10 %.
-const MIN_CASES: u64 = 1000;
-/// The largest difference that counts as agreement: three standard errors at [`MIN_CASES`].
+const MIN_SIMULATED_LOSSES: u64 = 1000;
+/// The largest difference that counts as agreement: three standard errors at [`MIN_SIMULATED_LOSSES`].
 const TOLERANCE_PERCENT: i64 = 10;
 
 pub(super) fn plan(plan: &Plan) -> String {
@@ -107,7 +107,7 @@ pub(super) fn check(plan: &Plan, runs: &[Simulated], seed: u64) -> String {
             ("data", estimate.yearly_loss, run.loss),
             ("a few blocks", estimate.yearly_block_loss, run.block_loss),
         ] {
-            let difference = if observed.cases >= MIN_CASES {
+            let difference = if observed.cases >= MIN_SIMULATED_LOSSES {
                 verdict(expected, observed.yearly)
             } else {
                 "too few cases".to_owned()

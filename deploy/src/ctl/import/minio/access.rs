@@ -98,14 +98,14 @@ impl Layers {
         let has = |right| {
             decisions.iter().filter(|decision| decision.action.right == right).all(Decision::is_unrestricted)
         };
-        // Only owners get the write right: it includes setting ACLs, which can make objects public, and MinIO lets only owners publish.
+        // Only owners get the write right: it includes setting ACLs, which can make objects public, and in MinIO only owners can do that.
         let is_owner = has(Right::Read) && has(Right::Write) && has(Right::Owner);
         let rights = BucketPermissions { read: has(Right::Read), write: is_owner, owner: is_owner };
         decisions.retain(|decision| !(is_owner || (rights.read && decision.action.right == Right::Read)));
         Access { rights, statements: statements(bucket, &decisions, warnings), unrestricted }
     }
 
-    /// The statements for anonymous callers, who have no rights.
+    /// Translates anonymous access. Rights can be granted only to keys, so all of it becomes policy statements.
     pub(super) fn public_statements(&self, bucket: &str, warnings: &mut BTreeSet<String>) -> Vec<Value> {
         let mut statements = statements(bucket, &self.decisions(bucket, warnings), warnings);
         // In Hayloft `*` includes signed requests. Limit both Allow and Deny to anonymous callers, or a key would get the Allow without the Deny.
@@ -128,10 +128,10 @@ impl Layers {
             let mut layer_allowed = BTreeSet::new();
             for rule in layer {
                 // MinIO allows listing versions with either s3:ListBucket or s3:ListBucketVersions.
-                let is_named = rule.matches_action(action.checked_as)
+                let applies = rule.matches_action(action.checked_as)
                     || ((rule.effect == Effect::Deny || action.level == Level::Bucket)
                         && rule.matches_action(action.name));
-                if is_named {
+                if applies {
                     let into = if rule.effect == Effect::Allow { &mut layer_allowed } else { &mut denied };
                     into.extend(scopes(rule, bucket, action.level, warnings));
                 }

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// MinIO's built-in policies, with the actions that each allows.
-const CANNED: [(&str, &[&str]); 4] = [
+const CANNED_POLICIES: [(&str, &[&str]); 4] = [
     ("readonly", &["s3:GetBucketLocation", "s3:GetObject"]),
     ("readwrite", &["s3:*"]),
     ("writeonly", &["s3:PutObject"]),
@@ -83,7 +83,7 @@ struct Quota {
     size: u64,
 }
 
-/// The text of a file of the export, if it is there.
+/// Reads an exported file. Returns `None` if it does not exist.
 fn read_text(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').to_owned())),
@@ -150,7 +150,7 @@ impl Iam {
         let names = mapped.iter().flat_map(|mapped| mapped.policy.split(',')).map(str::trim);
         let mut rules = Vec::new();
         for name in names.filter(|name| !name.is_empty()) {
-            let canned = CANNED.iter().find(|(canned, _)| *canned == name).map(|(_, actions)| {
+            let canned = CANNED_POLICIES.iter().find(|(canned, _)| *canned == name).map(|(_, actions)| {
                 json!({"Statement": [{"Effect": "Allow", "Action": actions, "Resource": ["arn:aws:s3:::*"]}]})
             });
             let Some(document) = self.policies.get(name).or(canned.as_ref()) else {
@@ -158,13 +158,13 @@ impl Iam {
                 warnings.insert(format!("policy {name} is not in the export"));
                 continue;
             };
-            let read = policy::rules(document, Subject::User(user), warnings);
-            rules.extend(read.map_err(|error| Skipped::Policy(name.to_owned(), error))?);
+            let parsed = policy::rules(document, Subject::User(user), warnings);
+            rules.extend(parsed.map_err(|error| Skipped::Policy(name.to_owned(), error))?);
         }
         Ok(rules)
     }
 
-    /// The rules of a service account: its parent's, narrowed by its own.
+    /// A service account's rules: its parent user's policies, restricted by the account's inline policy.
     fn service_layers(
         &self,
         service: &ServiceAccount,
@@ -181,15 +181,15 @@ impl Iam {
             None if root_user == Some(parent) => vec![Rule::allow_all()],
             None => return Err(Skipped::ParentUnknown(parent.to_owned())),
         }];
-        // MinIO writes a policy with only empty fields for an account that inherits its parent's.
+        // MinIO writes a policy with only empty fields for an account that inherits its parent's permissions.
         let is_blank = |policy: &Value| {
             policy
                 .as_object()
                 .is_some_and(|fields| fields.values().all(|value| value.is_null() || value == ""))
         };
         if let Some(inline_policy) = service.session_policy.as_ref().filter(|policy| !is_blank(policy)) {
-            let read = policy::rules(inline_policy, Subject::User(parent), warnings);
-            layers.push(read.map_err(|error| Skipped::Policy("(inline)".to_owned(), error))?);
+            let parsed = policy::rules(inline_policy, Subject::User(parent), warnings);
+            layers.push(parsed.map_err(|error| Skipped::Policy("(inline)".to_owned(), error))?);
         }
         Ok(Layers(layers))
     }
@@ -343,8 +343,8 @@ mod tests {
 
     #[test]
     fn minio_specific_elements_are_removed() {
-        let date = "<a><ExpiryUpdatedAt>2026-01-01</ExpiryUpdatedAt><b/></a>";
-        assert_eq!(remove_element(date, "ExpiryUpdatedAt"), "<a><b/></a>");
+        let xml = "<a><ExpiryUpdatedAt>2026-01-01</ExpiryUpdatedAt><b/></a>";
+        assert_eq!(remove_element(xml, "ExpiryUpdatedAt"), "<a><b/></a>");
         assert_eq!(remove_element("<a/>", "ExpiryUpdatedAt"), "<a/>");
     }
 }

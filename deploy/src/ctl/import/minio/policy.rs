@@ -109,11 +109,11 @@ impl Rule {
 
     pub(super) fn matches_action(&self, action: &str) -> bool {
         // In MinIO, s3:GetObjectVersion implies s3:GetObject.
-        let is_named = |pattern: &String| {
+        let matches_pattern = |pattern: &String| {
             glob::matches(pattern, action) || (pattern == "s3:GetObjectVersion" && action == "s3:GetObject")
         };
-        (self.actions.is_empty() || self.actions.iter().any(is_named))
-            && !self.not_actions.iter().any(is_named)
+        (self.actions.is_empty() || self.actions.iter().any(matches_pattern))
+            && !self.not_actions.iter().any(matches_pattern)
     }
 }
 
@@ -232,12 +232,12 @@ fn is_supported(pattern: &str) -> bool {
 
 /// Whether Hayloft accepts the conditions and evaluates them as MinIO does.
 fn is_equivalent(conditions: &Conditions) -> bool {
-    let is_plain = conditions.iter().all(|((operator, key), values)| {
+    let has_same_semantics = conditions.iter().all(|((operator, key), values)| {
         CONDITION_KEYS.contains(&key.to_ascii_lowercase().as_str())
             && operator != "Null"
             && !operator.contains(':')
             && !values.iter().any(|value| value.contains("${"))
     });
     let statement = json!({"Effect": "Allow", "Action": "s3:*", "Resource": "*", "Condition": condition_json(conditions)});
-    is_plain && Policy::parse_session(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
+    has_same_semantics && Policy::parse_session(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
 }
