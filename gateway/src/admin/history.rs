@@ -51,13 +51,13 @@ impl Admin {
     }
 }
 
-/// What the gateway itself knows of a node.
+/// A node's connection state, as seen from this gateway.
 #[derive(Clone, Debug, Default)]
 struct Liveness {
     hostname: Option<String>,
     /// Connected now.
     is_up: bool,
-    /// Silent for so long that a change waits for it only if a quorum needs it.
+    /// Disconnected, and silent for at least [`DOWN_AFTER`].
     is_down: bool,
     secs_ago: Option<u64>,
 }

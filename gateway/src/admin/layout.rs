@@ -1,4 +1,4 @@
-//! The layout endpoints: show, stage, preview, apply and skip dead nodes. They show the newest version, even if queued.
+//! The layout endpoints: show, stage, preview, apply and skip dead nodes. They show the newest version, even if it is queued behind another.
 
 mod peak;
 
@@ -24,7 +24,7 @@ use std::time::Duration;
 /// The maximum age of the node reports that are used to estimate the space that a layout change needs.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 /// The timeout for counting the stored bytes, for an estimate.
-const COUNT_DEADLINE: Duration = Duration::from_secs(5);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Admin {
     pub(super) async fn cluster_layout(&self) -> AdminResult<ClusterLayout> {
@@ -252,7 +252,7 @@ impl Admin {
 
     /// The logical size of all objects and unfinished uploads. `None` if counting fails or times out, since it is only for an estimate.
     async fn stored_bytes(&self) -> Option<u64> {
-        let stored = tokio::time::timeout(COUNT_DEADLINE, self.monitor.count()).await.ok()?.ok()?;
+        let stored = tokio::time::timeout(COUNT_TIMEOUT, self.monitor.count()).await.ok()?.ok()?;
         Some(stored.bytes.saturating_add(stored.upload_bytes))
     }
 
@@ -302,7 +302,7 @@ fn describe_moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u
              quorum of both until the change is over."
         ));
     }
-    // A witness fetches only the metadata of its partitions, and one that becomes a storage node fetches all blocks.
+    // A witness fetches only the metadata of its partitions, but all blocks if it becomes a storage node. Counts are in half blocks.
     let halves =
         |next: Option<&Layout>| -> u64 { before.halves_by_node(StorageClass::Standard, next).values().sum() };
     let moved = if has_witness { (halves(Some(next)) - halves(None)) / 2 } else { moved as u64 };
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_says_what_is_copied_and_dropped() {
+    fn describe_moves_reports_copied_and_dropped_replicas() {
         let (three, _) = layout(None, 5, 3);
         let (five, moved) = layout(Some(&three), 5, 5);
         let lines = describe_moves(&three, &five, moved, Some(1_000_000));

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout of one call to a node.
-const DEADLINE: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// A layout of up to this many nodes and 256 partitions takes milliseconds, so it is computed on the request's thread.
 const MAX_INLINE_NODES: usize = 32;
 
@@ -110,7 +110,7 @@ pub struct Skipped {
     pub not_at_epoch: Vec<NodeId>,
     /// The skipped nodes that may not have synced the data of the new layout version.
     pub not_synced: Vec<NodeId>,
-    /// Partitions of which acknowledged writes may be lost or missed.
+    /// The number of partitions whose acknowledged writes may be lost, or missed by reads.
     pub partitions_at_risk: usize,
 }
 
@@ -146,6 +146,7 @@ impl LayoutManager {
             return Err(ApplyError::Unreachable { detail });
         }
         let (layout, mut staged) = (self.cluster().layout(), self.membership.staged());
+        // An offer is a role that a node staged for itself. Once the node is in the layout, only an operator may change its role.
         staged.withdraw_offers(layout.newest());
         Ok((layout, staged))
     }
@@ -157,9 +158,9 @@ impl LayoutManager {
     ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         let (layout, mut staged) = self.current().await?;
         let stamp = self.clock.above(staged.floor());
-        let had_shares = uses_shares(&staged);
+        let was_already_staged = stages_coding_or_witness(&staged);
         edit(&mut staged, stamp);
-        if uses_shares(&staged) && !had_shares {
+        if stages_coding_or_witness(&staged) && !was_already_staged {
             self.check_releases(&layout, &[])?;
         }
         self.send_staged(&staged).await?;
@@ -193,11 +194,11 @@ impl LayoutManager {
         nodes: Vec<NodeId>,
         message: &M,
     ) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
-        let call = |node| async move { (node, self.cluster().request(node, message, DEADLINE).await) };
+        let call = |node| async move { (node, self.cluster().request(node, message, RPC_TIMEOUT).await) };
         futures::future::join_all(nodes.into_iter().map(call)).await
     }
 
-    /// Computes what applying would do, without doing it: the layout that follows the newest one.
+    /// Computes the next layout from the newest version and the staged changes, without applying it.
     pub async fn plan(&self, layout: &ActiveLayout, staged: &StagedChanges) -> Result<Plan, ApplyError> {
         if staged.is_empty() {
             return Err(ApplyError::NothingStaged);
@@ -222,7 +223,7 @@ impl LayoutManager {
         self.apply_if(version, |_, _| Ok(())).await
     }
 
-    /// As [`Self::apply`], unless `check` refuses. It is given the current state and the computed layout.
+    /// As [`Self::apply`], but aborts if `check` fails. `check` receives the current state and the computed layout.
     pub async fn apply_if(
         &self,
         version: u64,
@@ -414,7 +415,7 @@ fn check_partitions(
     })
 }
 
-fn uses_shares(staged: &StagedChanges) -> bool {
+fn stages_coding_or_witness(staged: &StagedChanges) -> bool {
     staged.parameters().is_some_and(|parameters| parameters.coding)
         || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
 }

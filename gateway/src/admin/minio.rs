@@ -1,4 +1,4 @@
-//! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API returns an explicit error.
+//! MinIO compatibility on the S3 port: serves MinIO's health check URLs, and rejects calls to MinIO's admin API with an explicit error.
 //!
 //! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket takes precedence.
 
@@ -57,7 +57,7 @@ pub(crate) struct WithMinioPaths<H> {
 }
 
 impl<H: Handler> WithMinioPaths<H> {
-    async fn names_a_bucket(&self, request: &Parts) -> bool {
+    async fn is_existing_bucket(&self, request: &Parts) -> bool {
         let name = request.uri.path().split('/').nth(1).unwrap_or_default();
         matches!(tokio::time::timeout(LOOKUP_TIMEOUT, self.gateway.control.resolve(name)).await, Ok(Ok(_)))
     }
@@ -108,7 +108,7 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
             let agent = parts.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
             let is_admin_client =
                 route == Route::Admin && agent.is_some_and(|agent| agent.contains("madmin"));
-            if !is_admin_client && self.names_a_bucket(&parts).await {
+            if !is_admin_client && self.is_existing_bucket(&parts).await {
                 let response = self.s3.handle(Request::from_parts(parts, body), info).await;
                 let is_absent = [StatusCode::FORBIDDEN, StatusCode::NOT_FOUND].contains(&response.status());
                 if route == Route::Admin || !is_absent {

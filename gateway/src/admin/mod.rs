@@ -110,7 +110,7 @@ pub struct AdminError {
     status: StatusCode,
     code: &'static str,
     message: String,
-    /// The location of the error in a document of the request.
+    /// The location of the error within a submitted document, such as a bucket policy.
     location: Option<String>,
 }
 
@@ -221,6 +221,7 @@ impl From<ApplyError> for AdminError {
     }
 }
 
+/// An authenticated admin API request.
 struct Call {
     query: Query,
     body: Bytes,
@@ -242,7 +243,6 @@ impl Call {
         self.query.get(name) == Some("true")
     }
 
-    /// A required query parameter.
     fn required_param(&self, name: &str) -> AdminResult<&str> {
         self.query
             .get(name)
@@ -327,10 +327,10 @@ impl Admin {
         let omits_extensions = strict::omits_extensions(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, caller };
-        let change = self.change(endpoint, &call).await;
+        let audit_description = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
         if let Some(description) =
-            change.and_then(|description| self.with_outcome(endpoint, description, &call, &response))
+            audit_description.and_then(|description| self.with_outcome(endpoint, description, &call, &response))
         {
             self.log_change(endpoint, &call, description).await;
         }

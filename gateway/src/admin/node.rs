@@ -14,7 +14,7 @@ use hayloft_proto::message::membership::NodeStatus;
 use hayloft_proto::message::operate::ListBlockErrors;
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn no_response() -> String {
     "the node did not respond".to_owned()
@@ -88,7 +88,7 @@ impl Admin {
     pub(super) async fn node_statistics(&self, call: &Call) -> AdminResult<PerNode<NodeUsage>> {
         let cluster = self.membership.cluster();
         let fetch = |node: NodeId| async move {
-            let errors = cluster.request(node, &ListBlockErrors {}, DEADLINE).await;
+            let errors = cluster.request(node, &ListBlockErrors {}, RPC_TIMEOUT).await;
             match (self.fetch_status(node).await, errors) {
                 (Some(status), Ok(reply)) => (node, Ok(node_usage(&status, reply.errors.len()))),
                 _ => (node, Err(no_response())),

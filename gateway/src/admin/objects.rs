@@ -101,7 +101,7 @@ impl Admin {
         })
     }
 
-    /// Describes how an object is stored, without revealing any key.
+    /// Describes how an object is stored, without revealing any encryption key.
     pub(super) async fn inspect_object(&self, call: &Call) -> AdminResult<InspectedObject> {
         let (id, key) = (bucket_id(call.required_param("bucketId")?)?, call.required_param("key")?);
         let bucket = self.stored_bucket(id).await?;

@@ -61,8 +61,8 @@ impl Admin {
     }
 
     /// The nodes that `?node=` selects: an id or its prefix, a machine or host name, or `*` (the default). `*` is all nodes of the layout plus
-    /// connected nodes without a role, so a replaced node that is gone is not asked. `self` is the storage node nearest to this gateway, which
-    /// stores nothing itself.
+    /// connected nodes without a role, which excludes replaced nodes that are offline. `self` is the storage node with the lowest
+    /// round-trip time, because a gateway stores no data.
     pub(super) fn nodes(&self, call: &Call) -> AdminResult<Vec<NodeId>> {
         let mut known: BTreeMap<NodeId, String> =
             self.membership.peers().into_iter().map(|peer| (peer.id, peer.hostname)).collect();
@@ -301,7 +301,7 @@ impl Admin {
 
     /// Fails if the block can be read, or if a node that may hold it cannot be checked.
     async fn ensure_lost(&self, hash: Hash, connected: &[NodeId]) -> AdminResult<()> {
-        let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
+        let verify_block = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
         let layout = cluster.layout();
@@ -313,7 +313,7 @@ impl Admin {
             let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
             has_left || cluster.pool().trust().role_of(node).is_err()
         };
-        let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, open).await {
+        let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, verify_block).await {
             Ok(_) => {
                 return Err(AdminError::bad_request(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"

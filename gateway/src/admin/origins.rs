@@ -1,4 +1,4 @@
-//! The admin endpoints of migration and export, and the verification of a replica.
+//! Admin endpoints for migration from an origin (a bucket in another S3 store), for export, and for verifying or repairing from a replica.
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, AdminResult, Call};

@@ -61,7 +61,7 @@ impl Admin {
     }
 }
 
-/// The sums over all gateways, from the first sample of the last hour up to the step before `end`.
+/// The last hour's traffic, summed over all gateways, with one point per sampling interval (step). `end` is an exclusive step number.
 fn points(gateways: &[GatewayRecord], end: u64) -> Vec<TrafficPoint> {
     let hour = end.saturating_sub(MAX_SAMPLES as u64)..end;
     let first = gateways.iter().filter_map(|gateway| gateway.traffic.range(hour.clone()).next());

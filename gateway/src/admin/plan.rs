@@ -37,7 +37,7 @@ impl Admin {
     }
 }
 
-/// Marks the sites without a gateway or an open port, and counts the gateways and bridges elsewhere.
+/// Marks the sites without a gateway or an open port, and counts the gateways and bridges (relay nodes) outside these sites.
 fn mark_connectivity(
     sites: &mut [PlanSite],
     facts: &Facts,

@@ -1,4 +1,4 @@
-//! The admin endpoints for recovery points: states of a storage node that it retains, so that it can be restored to one of them.
+//! The admin endpoints for recovery points: point-in-time snapshots that each storage node retains for disaster recovery.
 //! The gateway only relays each request; every node validates and executes it independently.
 
 use super::operate::{DEADLINE, SNAPSHOT_DEADLINE};

@@ -3,7 +3,7 @@
 use hayloft_common::schema::AdminTokenRow;
 use std::sync::Arc;
 
-/// The domains below which a host name selects a bucket.
+/// The root domains for virtual-hosted-style requests (`BUCKET.DOMAIN`).
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
     pub s3: Option<String>,
@@ -16,7 +16,7 @@ pub(crate) enum AdminCaller {
     /// Authenticated with the admin token from the configuration.
     Master,
     Token(Arc<AdminTokenRow>),
-    /// An operator who used single sign-on, by e-mail address.
+    /// Authenticated through single sign-on. Holds the operator's e-mail address.
     SsoUser(String),
 }
 

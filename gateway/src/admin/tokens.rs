@@ -47,7 +47,6 @@ fn parse_change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
 }
 
 impl Admin {
-    /// Authenticates a bearer token.
     pub(crate) async fn authenticate_token(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
         let invalid_token = || AdminError::forbidden("the admin token is missing or wrong");
         let bearer_token = bearer_token.ok_or_else(invalid_token)?;

@@ -1,4 +1,4 @@
-//! Polls the storage nodes in the background, so that `/health` and `/metrics` wait for no node, and logs what changes as events.
+//! Polls the storage nodes in the background, so that `/health` and `/metrics` never block on a node, and records health changes in the event log.
 
 use super::Admin;
 use super::events::HealthTracker;

@@ -10,7 +10,7 @@ use hayloft_common::limits::REPLICATION_FACTORS;
 use hayloft_proto::admin::{NextStep, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
-const WAIT: &str = "hayloft layout wait";
+const WAIT_COMMAND: &str = "hayloft layout wait";
 /// The fewest copies with which a zone can fail without interrupting service.
 const RECOMMENDED_COPIES: usize = 3;
 
@@ -75,7 +75,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         let waited_for = &removed - &layout.skipped;
         let must_skip = !waited_for.is_empty() && risk(layout, &Acks::new(), &waited_for) > 0;
         let commands =
-            must_skip.then(|| skip_command(layout.current.version)).into_iter().chain([WAIT.to_owned()]);
+            must_skip.then(|| skip_command(layout.current.version)).into_iter().chain([WAIT_COMMAND.to_owned()]);
         steps.push(step(
             "Let the layout change that is under way finish without the removed machine.",
             commands.collect(),
@@ -102,7 +102,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     steps
 }
 
-/// A zone or an address as one word of a command line.
+/// Shell-quotes a zone name or an address, if necessary.
 fn quoted(text: &str) -> String {
     if text.split(':').all(is_plain_name) {
         text.to_owned()
@@ -260,7 +260,7 @@ fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[Node
             " The change must be told not to wait for the removed machine; data that only it held is lost.";
         commands.push(skip_command(newest.version.saturating_add(1)));
     }
-    commands.push(WAIT.to_owned());
+    commands.push(WAIT_COMMAND.to_owned());
     step(text, commands)
 }
 

@@ -1,6 +1,6 @@
 //! The cluster's health problems, most severe first, each with advice for the operator.
 //!
-//! The event log identifies a problem by its text without the numbers, across gateways. So whatever varies between
+//! The event log deduplicates problems across gateways by their `what` text, ignoring numbers. So any other detail that varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_blocked_only_by_staged_rows, is_writable, stuck_blocks};
@@ -79,14 +79,14 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
         let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
         all.extend(disk_problems(&facts.name(id), report, &advice));
-        all.extend(host_limit(facts, id, report));
+        all.extend(host_limit_problem(facts, id, report));
     }
     for (id, node) in &facts.nodes {
         all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
     }
     all.extend(match &facts.certificate_renewal {
-        Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
-        Renewal::Automatic { failure } => acme_certificate(facts.certificate_secs_left, failure.as_deref()),
+        Renewal::Manual => facts.certificate_secs_left.and_then(certificate_problem),
+        Renewal::Automatic { failure } => acme_problem(facts.certificate_secs_left, failure.as_deref()),
     });
     all
 }
@@ -325,7 +325,7 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
     ))
 }
 
-fn host_limit(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     let hosting = report.hosting?;
     let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
     let condition = if hosting.used_bytes < limit {
@@ -433,7 +433,7 @@ fn clock_skew_problem(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Pr
     })
 }
 
-fn certificate(secs_left: i64) -> Option<Problem> {
+fn certificate_problem(secs_left: i64) -> Option<Problem> {
     let what = match u64::try_from(secs_left).map(Duration::from_secs) {
         Err(_) => "The certificate of this gateway has expired.".to_owned(),
         Ok(remaining) if remaining < CERTIFICATE_EXPIRY_WARNING => {
@@ -445,7 +445,7 @@ fn certificate(secs_left: i64) -> Option<Problem> {
 }
 
 /// The problem with an ACME certificate, if any. An upcoming expiry alone is not reported, because the certificate may be short-lived.
-fn acme_certificate(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
+fn acme_problem(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
     let what = match secs_left {
         None => "This gateway has no certificate yet, so TLS connections to it fail.",
         Some(..0) => "The certificate of this gateway has expired.",

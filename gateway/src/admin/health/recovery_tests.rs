@@ -16,7 +16,7 @@ fn health(live: u64, recovery: RecoverySummary) -> ClusterHealth {
     assess(&facts)
 }
 
-fn one_point(retained_bytes: u64, aged_ms: Option<u64>) -> RecoverySummary {
+fn one_recovery_point(retained_bytes: u64, aged_ms: Option<u64>) -> RecoverySummary {
     let points = vec![RecoveryPoint { id: 1, taken_ms: 0, is_daily: true, aged_ms, retained_bytes }];
     RecoveryStatus { is_enabled: true, interval_ms: 100, points, retained_bytes, ..RecoveryStatus::default() }
         .summary(0)
@@ -30,12 +30,12 @@ fn only_a_stale_mirror_or_a_large_recent_deletion_causes_a_warning() {
         (GB, RecoverySummary { is_enabled: true, mirror_lag_secs: 60, ..off() }, None),
         (GB, RecoverySummary { mirror_lag_secs: 600, ..off() }, Some("10 min behind")),
         (GB, RecoverySummary { mirror_error: Some("I/O error".into()), ..off() }, Some("I/O error")),
-        (GB, one_point(GB, None), Some("1.0 GB of 2.0 GB")),
-        (GB, one_point(GB, Some(99)), Some("recently deleted")),
-        (GB, one_point(GB, Some(100)), None),
-        (9 * GB, one_point(GB, None), None),
-        (0, one_point(GB / 20, None), None),
-        (0, RecoverySummary { is_frozen: true, ..one_point(GB, None) }, None),
+        (GB, one_recovery_point(GB, None), Some("1.0 GB of 2.0 GB")),
+        (GB, one_recovery_point(GB, Some(99)), Some("recently deleted")),
+        (GB, one_recovery_point(GB, Some(100)), None),
+        (9 * GB, one_recovery_point(GB, None), None),
+        (0, one_recovery_point(GB / 20, None), None),
+        (0, RecoverySummary { is_frozen: true, ..one_recovery_point(GB, None) }, None),
     ] {
         let ClusterHealth { status, warnings, .. } = health(live, recovery);
         assert_eq!(status, HealthStatus::Healthy);
@@ -48,8 +48,8 @@ fn only_a_stale_mirror_or_a_large_recent_deletion_causes_a_warning() {
 
 #[test]
 fn retained_bytes_are_neither_free_nor_lost() {
-    let capacity = health(10 * GB, one_point(30 * GB, None)).capacity.unwrap();
+    let capacity = health(10 * GB, one_recovery_point(30 * GB, None)).capacity.unwrap();
     assert_eq!((capacity.free_bytes, capacity.total_bytes), (60 * GB, 100 * GB));
-    assert!(health(70 * GB, one_point(30 * GB, None)).advice[0].contains("recovery-points release"));
+    assert!(health(70 * GB, one_recovery_point(30 * GB, None)).advice[0].contains("recovery-points release"));
     assert!(!health(100 * GB, RecoverySummary::default()).advice[0].contains("recovery-points"));
 }

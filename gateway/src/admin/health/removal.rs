@@ -20,7 +20,7 @@ pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
     data_risk(facts, node).into_iter().chain(loss).chain(bridge_risk(facts, node)).collect()
 }
 
-/// Whether the nodes that are left could never agree on another layout.
+/// Whether removing `node` would permanently leave the layout without the majority that a layout change needs.
 pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
     facts.layout.has_role(node) && !has_majority(facts, |id| id == node)
 }

@@ -23,7 +23,7 @@ pub(crate) fn bridged_routes(facts: &Facts) -> Vec<BridgedRoute> {
     routes
 }
 
-/// The nodes that `from` has dialled directly; `None` if it does not report.
+/// The nodes that `from` has dialled directly; `None` if `from` has no current status report.
 fn dialled_by(facts: &Facts, from: Option<NodeId>) -> Option<BTreeSet<NodeId>> {
     let Some(from) = from else {
         let direct = facts.nodes.iter().filter(|(_, node)| node.connected && node.via.is_none());

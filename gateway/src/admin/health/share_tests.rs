@@ -1,4 +1,4 @@
-//! Tests of the health rules for erasure coding and witnesses, with synthetic facts.
+//! Tests of the health rules for erasure coding and witnesses, with synthetic `Facts`. A share is a node's copy or fragment of a block.
 
 use super::spool_trend::SpoolTrend;
 use super::tests::{BITS, GB, cluster, id, lose_metadata, node, report, stop, verdict};

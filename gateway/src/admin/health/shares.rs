@@ -73,7 +73,7 @@ pub(super) fn node_shares(facts: &Facts, id: NodeId) -> Option<NodeShares> {
         fragment_bytes: stats.fragment_bytes,
         trim_blocks: stats.trim_blocks,
         trim_bytes: stats.trim_bytes,
-        // The list comes from the last trim pass, and is stale if no blocks remain to be trimmed.
+        // The list comes from the last trim pass (which reduces full copies to shares), and is stale if no blocks remain to be trimmed.
         trim_waits_for: if stats.trim_blocks > 0 { stats.trim_waits_for } else { Vec::new() },
     })
 }

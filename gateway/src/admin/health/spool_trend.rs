@@ -8,7 +8,7 @@ const MIN_OBSERVATION: Duration = Duration::from_mins(1);
 /// How a spool has grown since it was last empty or shrank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpoolTrend {
-    /// The time and the bytes used.
+    /// The first sample of this period of growth, as `(time, bytes used)`.
     first: (Duration, u64),
     last: (Duration, u64),
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// After a survey, the next one waits at least this many times as long as it took.
+/// The minimum pause after a successful survey, as a multiple of that survey's duration.
 const THROTTLE_FACTOR: u32 = 10;
 
 /// The feed of one bucket. `now_ms` is the cluster's time.
@@ -54,7 +54,7 @@ pub(crate) async fn bucket_feed(
     })
 }
 
-/// The feeds that have subscribers, by the name of their bucket.
+/// The feeds that have subscribers, sorted by bucket name.
 pub(crate) async fn all_feeds(gateway: &Gateway, now_ms: u64) -> Result<Vec<BucketFeed>, DomainError> {
     let mut rows = gateway.control.all_settings().await?;
     rows.retain(|row| !Control::subscribers_of(row).is_ok_and(|subscribers| subscribers.is_empty()));

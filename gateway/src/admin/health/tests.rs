@@ -120,14 +120,14 @@ pub(super) fn lose_metadata(facts: &mut Facts, n: usize) {
     (report.synced, report.not_serving) = (0, not_serving);
 }
 
-/// The status, the serving copies and the zones that can fail.
+/// Returns `(status, number of serving replicas, zone failures tolerated)`.
 pub(super) fn verdict(health: &ClusterHealth) -> (HealthStatus, usize, usize) {
     let redundancy = health.redundancy.unwrap();
     (health.status, redundancy.copies, redundancy.zone_failures_tolerated)
 }
 
 #[test]
-fn the_zones_that_can_fail_follow_from_copies_and_their_placement() {
+fn zone_failure_tolerance_depends_on_replica_count_and_placement() {
     for (zones, copies, tolerated) in [
         (&[0][..], 1, 0),
         (&[0, 1], 2, 0),
@@ -375,7 +375,7 @@ fn a_failed_verification_degrades_the_cluster() {
 }
 
 #[test]
-fn the_zone_of_the_only_gateway_cannot_fail() {
+fn gateways_in_a_single_zone_tolerate_no_zone_failure() {
     let mut facts = cluster(&[0, 1, 2], 3);
     for n in 0..3 {
         node(&mut facts, n).machine = Some(format!("m{n}"));
@@ -431,7 +431,7 @@ fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
 }
 
 #[test]
-fn an_undecided_key_does_not_take_gateways_out_of_a_load_balancer() {
+fn uploads_interrupted_by_a_crash_leave_the_cluster_available() {
     let mut facts = cluster(&[0, 1, 2], 3);
     stop(&mut facts, 2);
     let partition = facts.layout.current.partitions_of(id(0))[0];

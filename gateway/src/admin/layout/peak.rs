@@ -9,7 +9,7 @@ use hayloft_common::layout::{Layout, Share};
 use hayloft_common::schema::StorageClass;
 use std::collections::BTreeMap;
 
-/// What a node reports of its blocks.
+/// A node's reported disk usage.
 pub(super) struct Usage {
     pub(super) node: NodeId,
     /// The total size of the node's blocks, including fragments.
@@ -60,10 +60,10 @@ impl PartitionBytes {
     pub(super) fn estimate(layout: &Layout, usage: impl Iterator<Item = Usage>) -> Self {
         let (mut bytes, mut fragment_bytes, mut fragments) = (0, 0, 0);
         let (mut standard_halves, mut coded_halves) = (0, 0);
-        let stores = |usage: &Usage| layout.roles.get(&usage.node).is_some_and(|role| !role.witness);
+        let stores_blocks = |usage: &Usage| layout.roles.get(&usage.node).is_some_and(|role| !role.witness);
         let (halves, with_fragments) = (HalfBlockCounts::new(layout, None), fragment_partitions(layout));
         // Skip empty nodes: one that has lost its data would skew the estimate.
-        for usage in usage.filter(|usage| usage.bytes > 0 && stores(usage)) {
+        for usage in usage.filter(|usage| usage.bytes > 0 && stores_blocks(usage)) {
             bytes += u128::from(usage.bytes);
             fragment_bytes += u128::from(usage.fragment_bytes);
             fragments += count_of(&with_fragments, usage.node);
@@ -75,7 +75,6 @@ impl PartitionBytes {
         Self { standard: standard.unwrap_or(0), coded }
     }
 
-    /// Bytes on `node`.
     fn bytes_on(self, node: NodeId, halves: &HalfBlockCounts) -> u64 {
         let doubled =
             self.standard * count_of(&halves.standard, node) + self.coded * count_of(&halves.coded, node);

@@ -157,7 +157,7 @@ fn machine_items(roster: &Roster) -> Vec<InventoryEntry> {
 }
 
 impl Admin {
-    /// All items, confirmed or not, grouped by kind.
+    /// All items, grouped by kind, including those that the operator has already confirmed as legitimate.
     pub(super) async fn inventory(&self) -> AdminResult<Vec<InventoryEntry>> {
         let (control, mut settings) = (&self.gateway.control, self.all_settings().await?);
         let (rows, keys, tokens) =

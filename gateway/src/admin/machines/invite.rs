@@ -24,7 +24,7 @@ const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
 /// The maximum number of addresses in an invitation. Each one makes the token longer.
 const MAX_ADDRESSES: usize = 4;
 
-/// Checks what does not depend on the cluster, and returns the grant and its lifetime.
+/// Runs the checks that need no cluster state. Returns the grant (the machine's name, zone and roles) and the invitation's lifetime.
 fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
     if !is_plain_name(&request.name) || request.name.len() > MAX_NAME {
         return Err(AdminError::bad_request(format!(

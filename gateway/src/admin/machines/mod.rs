@@ -232,13 +232,13 @@ impl Admin {
         refuse_if_secret_is_needed(&unenrolled)
     }
 
-    /// Whether this gateway's roster has every entry of an encoded one.
+    /// Whether this gateway's roster already contains every entry of the base64 roster `encoded`.
     pub(super) fn has_roster(&self, encoded: &str) -> bool {
         let both = decode_roster(encoded).zip(self.trust().roster());
         both.is_some_and(|(imported, known)| imported.entries().all(|entry| known.contains(entry)))
     }
 
-    /// What an encoded roster adds to this gateway's, for the event log.
+    /// Describes, for the event log, the entries of the base64 roster `encoded` that this gateway does not have yet.
     pub(super) fn roster_additions(&self, encoded: &str) -> Vec<String> {
         let Some(imported) = decode_roster(encoded) else {
             return Vec::new();

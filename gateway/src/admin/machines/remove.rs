@@ -39,10 +39,10 @@ impl Admin {
         let target = machines::find(&roster, &request.name)?;
         let (node, gateway) =
             target.machine().map_or((None, None), |machine| (machine.node, machine.gateway));
-        let had_keys = gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
+        let had_gateway_access = gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
         let (name, mut removed) = (target.name(), self.plan_removal(&roster, &facts, &target));
         if request.dry_run {
-            if had_keys {
+            if had_gateway_access {
                 removed.review = self.review_for_removal(caller, false).await;
             }
             return Ok(removed);
@@ -88,8 +88,8 @@ impl Admin {
         removed.delivery = self.deliver_roster().await;
         let confirmed = &removed.delivery.confirmed;
         removed.is_incomplete = confirmed.is_empty()
-            || had_keys && removed_gateway_can_reach_quorum(&self.monitor.facts(), confirmed);
-        if had_keys && !confirmed.is_empty() {
+            || had_gateway_access && removed_gateway_can_reach_quorum(&self.monitor.facts(), confirmed);
+        if had_gateway_access && !confirmed.is_empty() {
             self.layout.endorse().await;
             removed.review = self.review_for_removal(caller, removed.delivery.unconfirmed.is_empty()).await;
         }
@@ -158,7 +158,7 @@ impl Admin {
         risks
     }
 
-    /// Stages the removal of the roles of `node` and of all removed nodes, and withdraws those that were only staged.
+    /// Stages the removal of the roles of `node` and of all removed nodes, and unstages any such role that was never applied.
     async fn stage_removals(&self, facts: &Facts, node: Option<NodeId>) -> AdminResult<()> {
         let newest = facts.layout.newest();
         let is_removed = |id: &NodeId| {

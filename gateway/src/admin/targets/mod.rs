@@ -21,6 +21,7 @@ use std::sync::Arc;
 /// The existing buckets, and the targets that their settings name.
 struct TargetUsage {
     names: BTreeMap<BucketId, String>,
+    /// For each target name, the buckets that deliver to that target.
     users: BTreeMap<String, BTreeSet<BucketId>>,
     /// The entries that an operator has confirmed in the review after a gateway's removal. `None` if no review is open.
     confirmed: Option<Arc<Confirmations>>,
@@ -110,7 +111,7 @@ impl Admin {
         let (buckets, settings) = tokio::try_join!(control.list_buckets(), control.all_settings())?;
         let mut users: BTreeMap<String, BTreeSet<BucketId>> = BTreeMap::new();
         for row in &settings {
-            // A setting that cannot be parsed delivers nothing.
+            // Treat unparsable settings as having no subscribers, because they cause no deliveries.
             for subscriber in Control::subscribers_of(row).unwrap_or_default() {
                 users.entry(subscriber.target).or_default().insert(row.bucket);
             }
@@ -201,7 +202,7 @@ impl Admin {
                 Err(AdminError::bad_request("this target is a webhook, so it has no buckets"))
             }
             Destination::Webhook(webhook) => self.test_webhook(name, &webhook).await,
-            Destination::Store(store) => Ok(self.test_store(&store, &self.plans(name, request).await?).await),
+            Destination::Store(store) => Ok(self.test_store(&store, &self.probe_plans(name, request).await?).await),
         }
     }
 
@@ -227,7 +228,7 @@ impl Admin {
 
     /// Decides which remote buckets and prefixes to test. If the request names no prefixes, they come from the replication rules
     /// of the buckets that use the target.
-    async fn plans(&self, target: &str, request: TestTarget) -> Result<Vec<Plan>, AdminError> {
+    async fn probe_plans(&self, target: &str, request: TestTarget) -> Result<Vec<Plan>, AdminError> {
         let TestTarget { remote_bucket, source_bucket_id: source, mut prefixes, deletes } = request;
         if prefixes.is_empty() {
             let mut plans = Vec::new();

@@ -1,5 +1,4 @@
-//! The `aws-chunked` encoding of a body, signed or not, with or without trailers, as a pure decoder:
-//! bytes in, payload out.
+//! A streaming decoder for `aws-chunked` bodies, signed or unsigned, with or without trailers. No I/O.
 //!
 //! Payload is passed on before its chunk's signature is verified, so chunks need no buffering. This is safe because a bad signature ends the
 //! body with an error, and a failed body is never committed.
@@ -73,7 +72,7 @@ impl ChunkSigner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// Before or in a chunk header.
-    Head,
+    ChunkHeader,
     /// In a chunk's data, with this many bytes left.
     Data(u64),
     /// In the line ending after a chunk's data.
@@ -81,7 +80,7 @@ enum State {
     /// In the trailers. S3's documentation and some clients end a trailer with a line feed and an empty line, so an empty line may be followed
     /// by the trailer signature or the last line.
     Trailers,
-    /// In the signature of trailers that ended with an empty line.
+    /// Expecting the trailer signature, after an empty line that followed the other trailers.
     TrailerSignature,
     /// In the final empty line. Some clients omit it, which is safe because everything has been verified.
     LastLine,
@@ -112,7 +111,7 @@ impl ChunkDecoder {
             signer,
             declared_trailers,
             remaining: length,
-            state: State::Head,
+            state: State::ChunkHeader,
             line: Vec::new(),
             hash: Sha256::default(),
             signature: String::new(),
@@ -121,7 +120,7 @@ impl ChunkDecoder {
         }
     }
 
-    /// Consumes `input` until it yields payload. `None` once it is exhausted.
+    /// Consumes `input` until it yields payload. Returns `None` once `input` is exhausted.
     pub fn decode(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ChunkError> {
         while !input.is_empty() {
             if let State::Data(remaining) = self.state {
@@ -178,10 +177,10 @@ impl ChunkDecoder {
 
     fn on_line(&mut self, line: &str) -> Result<(), ChunkError> {
         match self.state {
-            State::Head => self.on_head(line),
+            State::ChunkHeader => self.on_chunk_header(line),
             State::DataEnd if line.is_empty() => {
                 self.check_chunk()?;
-                self.state = State::Head;
+                self.state = State::ChunkHeader;
                 Ok(())
             }
             State::DataEnd => Err(ChunkError::Malformed("a chunk is longer than its declared size")),
@@ -206,7 +205,7 @@ impl ChunkDecoder {
         }
     }
 
-    fn on_head(&mut self, line: &str) -> Result<(), ChunkError> {
+    fn on_chunk_header(&mut self, line: &str) -> Result<(), ChunkError> {
         let (size, extension) = line.split_once(';').map_or((line, None), |(s, e)| (s, Some(e)));
         if size.is_empty() || size.len() > 16 || !size.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Err(ChunkError::Malformed("a chunk's size is not a hexadecimal number"));
@@ -362,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_body_with_a_signed_trailer_is_decoded() {
+    fn aws_example_with_a_signed_trailer_decodes() {
         let wire = wire(&CHUNKS_TRAILER, &format!("{TRAILERS}\r\n"));
         let decoder = ChunkDecoder::new(Some(signer(SEED_TRAILER)), Some(crc32c()), 66560);
         let (data, trailers) = decode(decoder, wire.as_bytes(), 999).unwrap();
@@ -370,7 +369,7 @@ mod tests {
         assert_eq!(trailers, [("x-amz-checksum-crc32c".into(), "sOO8/Q==".into())]);
     }
 
-    /// As S3 documents and minio-go sends them: a line feed and an empty line after each trailer.
+    /// The format that S3 documents and minio-go sends has a line feed and an empty line after each trailer.
     #[test]
     fn trailers_may_end_with_an_empty_line() {
         let (sum, signature) = TRAILERS.split_once("\r\n").unwrap();

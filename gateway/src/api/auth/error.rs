@@ -67,7 +67,7 @@ pub struct SignatureMismatch {
     pub signed: Signed,
 }
 
-/// Whether a text names a header or form field that holds an SSE-C key. Errors must not repeat its value.
+/// Whether `text` contains the name of an SSE-C key header or form field. Error messages must never include that key.
 pub fn names_customer_key(text: &str) -> bool {
     text.to_ascii_lowercase().contains("server-side-encryption-customer-key")
 }

@@ -1,4 +1,4 @@
-//! Uploads by HTML form: the policy that a form carries, and its signature.
+//! Verifies the POST policy and the signature of a browser-based upload (POST Object).
 
 use super::error::{AuthError, names_customer_key};
 use super::payload::Payload;
@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 /// Fields that need no policy condition.
 const EXEMPT_FIELDS: [&str; 5] = ["policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"];
 
-/// A form's fields before its file, names in lower case, in their order.
+/// The form fields that precede the file, in request order, with lower-case names.
 pub type Fields = Vec<(String, String)>;
 
 /// Why a form is refused.
@@ -168,7 +168,7 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
             "eq" => actual == expected,
             // The field may list several content types.
             "starts-with" if name == "content-type" => {
-                actual.split(',').all(|one| one.trim().starts_with(expected))
+                actual.split(',').all(|media_type| media_type.trim().starts_with(expected))
             }
             "starts-with" => actual.starts_with(expected),
             _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn policy_conditions_are_enforced() {
         let conditions = r#"{"bucket": "photos"}, ["starts-with", "$key", "user/"], {"acl": "public-read"},
             ["starts-with", "$Content-Type", "image/"], ["content-length-range", 1, "100"]"#;
         let fields = [("key", "user/a"), ("acl", "public-read"), ("content-type", "image/png")];

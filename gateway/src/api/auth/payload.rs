@@ -44,8 +44,8 @@ pub struct TrailerSink {
     pub slot: Arc<OnceLock<Vec<u8>>>,
 }
 
-/// Wraps a request's body. `length` is the payload's length, needed if it is chunked; `trailer` is the one
-/// trailer that was announced.
+/// Wraps a request body in a stream that verifies it. `length` is the decoded length of a chunked payload. `trailer` receives the
+/// checksum that `x-amz-trailer` declared.
 pub fn verified(raw: RequestBody, payload: Payload, length: u64, trailer: Option<TrailerSink>) -> Body {
     let check = match payload {
         Payload::Unsigned => Check::None,
@@ -55,7 +55,7 @@ pub fn verified(raw: RequestBody, payload: Payload, length: u64, trailer: Option
             Check::Chunks(Box::new(ChunkDecoder::new(signer, declared, length)))
         }
     };
-    Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, is_finished: false })
+    Box::pin(VerifyingBody { raw, check, pending: Bytes::new(), trailer, is_finished: false })
 }
 
 enum Check {
@@ -64,7 +64,7 @@ enum Check {
     Chunks(Box<ChunkDecoder>),
 }
 
-struct Verified {
+struct VerifyingBody {
     raw: RequestBody,
     check: Check,
     /// Read from the network, not yet decoded.
@@ -73,7 +73,7 @@ struct Verified {
     is_finished: bool,
 }
 
-impl Verified {
+impl VerifyingBody {
     fn end(&mut self) -> Result<(), BodyError> {
         match std::mem::replace(&mut self.check, Check::None) {
             Check::None => Ok(()),
@@ -114,7 +114,7 @@ impl Verified {
     }
 }
 
-impl Stream for Verified {
+impl Stream for VerifyingBody {
     type Item = Result<Bytes, BodyError>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -88,6 +88,7 @@ pub struct Link<'a> {
     pub object: &'a str,
     /// More parameters, such as `versionId`.
     pub query: &'a [(&'a str, &'a str)],
+    /// How long the URL stays valid.
     pub seconds: u64,
 }
 
@@ -142,8 +143,8 @@ pub fn is_version_2(query: &Query) -> bool {
     query.has("Signature") && query.has("AWSAccessKeyId")
 }
 
-/// Takes the authentication parameters out of a verified query, and returns the parameters that stand
-/// for headers, names in lower case.
+/// Removes the authentication parameters from a verified query. Also removes and returns the `x-amz-*` headers that the signer moved
+/// ("hoisted") into the query, with lower-case names.
 pub fn hoisted(query: &mut Query) -> Vec<(String, String)> {
     query.take(|name| PARAMETERS.contains(&name));
     let is_header = |name: &str| name.get(..6).is_some_and(|p| p.eq_ignore_ascii_case("x-amz-"));
@@ -158,7 +159,7 @@ mod tests {
     const QUERY: &str = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=AKIAIOSFODNN7EXAMPLE%2F20130524%2Fus-east-1%2Fs3%2Faws4_request&X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404";
 
     #[test]
-    fn the_documented_query_is_read() {
+    fn aws_example_query_parses() {
         let parsed = Presigned::parse(&Query::parse(QUERY).unwrap()).unwrap();
         assert_eq!((parsed.date_secs, parsed.expires), (1_369_353_600, 86400));
         assert_eq!(parsed.signed_headers, ["host"]);
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_that_stand_for_headers_are_taken_out() {
+    fn hoisted_headers_are_extracted_from_the_query() {
         let mut query =
             Query::parse(&format!("{QUERY}&X-Amz-Meta-A=1&x-amz-acl=private&partNumber=3")).unwrap();
         let headers = hoisted(&mut query);

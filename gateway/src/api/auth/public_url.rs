@@ -1,4 +1,4 @@
-//! The public URL of a port, for when a reverse proxy changes it.
+//! The URL at which clients reach a listener. Behind a reverse proxy, it differs from the listener's own address.
 
 /// The host and path prefix that clients use.
 #[derive(Debug, Clone, PartialEq, Eq)]

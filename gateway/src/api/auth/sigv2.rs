@@ -16,7 +16,7 @@ use sha1::Sha1;
 use std::fmt::Write as _;
 
 /// Sub-resources that every signer covers, besides `response-*`.
-const SIGNED: [&str; 29] = [
+const ALWAYS_SIGNED_SUBRESOURCES: [&str; 29] = [
     "accelerate",
     "acl",
     "analytics",
@@ -47,7 +47,7 @@ const SIGNED: [&str; 29] = [
     "versions",
     "website",
 ];
-/// Sub-resources that are newer than version 2, so that many signers leave them out. A presigned URL must cover them all the same:
+/// Sub-resources that are newer than version 2, so that many signers leave them out. A presigned URL must still sign them:
 /// its holder could otherwise turn it into another operation.
 const NEWER_SUBRESOURCES: [&str; 4] =
     ["attributes", "ownershipControls", "policyStatus", "publicAccessBlock"];
@@ -103,7 +103,7 @@ impl SignatureFields {
 }
 
 fn is_always_signed(parameter: &str) -> bool {
-    SIGNED.contains(&parameter) || parameter.starts_with("response-")
+    ALWAYS_SIGNED_SUBRESOURCES.contains(&parameter) || parameter.starts_with("response-")
 }
 
 /// Whether a query parameter selects or changes the operation, so that a presigned URL must cover it.
@@ -127,7 +127,7 @@ pub fn hoisted(query: &mut Query, headers: &HeaderMap) -> Vec<(String, String)> 
     parameters.filter(|(name, _)| !headers.contains_key(name)).collect()
 }
 
-/// The headers that a presigned URL's signature must cover: those sent, and those that its query stands for.
+/// The headers that a presigned URL's signature must cover: the request's headers, plus headers passed as query parameters.
 ///
 /// The string to sign has no escaping, so a value that could be read as two signed items is refused: the URL's holder could
 /// otherwise drop one item by folding it into the other.

@@ -110,7 +110,7 @@ mod tests {
     const HEADER: &str = "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,SignedHeaders=host;range;x-amz-date, Signature=fe5f80f77d5fa3beca038a248ff027d0445342fe2855ddc963176630326f1024";
 
     #[test]
-    fn the_documented_header_is_read() {
+    fn aws_example_header_parses() {
         let parsed = Authorization::parse(HEADER).unwrap();
         assert_eq!(parsed.credential.access_key, "AKIAIOSFODNN7EXAMPLE");
         assert_eq!(parsed.credential.scope(), "20130524/us-east-1/s3/aws4_request");

@@ -25,15 +25,14 @@ use std::sync::Arc;
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
 /// SSE-C headers that the user of a presigned URL may add unsigned, as in S3. This is safe because they are refused without the
 /// SSE-C algorithm header, which must be signed.
-const MAY_BE_ADDED_TO_URL: [&str; 2] =
+const MAY_BE_UNSIGNED_IF_PRESIGNED: [&str; 2] =
     ["x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"];
 
 #[derive(Debug, Clone)]
 pub struct AuthConfig {
     /// `s3` or `k2v`.
     pub service: &'static str,
-    /// The region that responses report. A client may sign for any region, because the region in its credential scope is used to
-    /// verify.
+    /// The region that responses report. A client may sign for any region: verification uses the region in the credential scope.
     pub region: String,
     /// The maximum clock skew, in seconds.
     pub max_skew_secs: u64,
@@ -47,7 +46,7 @@ pub struct AuthConfig {
 }
 
 impl AuthConfig {
-    /// S3's rules: 15 minutes of skew.
+    /// The default configuration. Like S3, it allows 15 minutes of clock skew.
     pub fn new(service: &'static str, region: &str) -> Self {
         Self {
             service,
@@ -320,7 +319,7 @@ fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
     Ok(Caller { payload, ..Caller::anonymous() })
 }
 
-/// How the body is verified without a version 4 signature. `None`: it has signed chunks, which need one.
+/// How the body is verified without a version 4 signature. `None` if the body has signed chunks, which require version 4.
 fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
     let name = "x-amz-content-sha256";
     if !headers.contains_key(name) {
@@ -435,7 +434,7 @@ fn check_headers_signed(headers: &HeaderMap, fields: &SignatureFields) -> Result
         .keys()
         .map(http::HeaderName::as_str)
         .filter(|n| n.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(n))
-        .filter(|n| !(fields.expires_secs.is_some() && MAY_BE_ADDED_TO_URL.contains(n)))
+        .filter(|n| !(fields.expires_secs.is_some() && MAY_BE_UNSIGNED_IF_PRESIGNED.contains(n)))
         .filter(|n| !fields.signed_headers.iter().any(|s| s == n))
         .collect();
     if unsigned.is_empty() {
@@ -498,7 +497,7 @@ fn check_signature(
     })))
 }
 
-/// `x-amz-content-sha256`, before the key is known.
+/// A parsed `x-amz-content-sha256` value. Becomes a [`Payload`] once the signing key is known.
 enum PayloadKind {
     Plain(Payload),
     SignedChunks { trailers: bool },
