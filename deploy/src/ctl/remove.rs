@@ -69,7 +69,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         };
         confirm(options.yes, &format!("cut {name} off from the cluster for good{pause}"))?;
     }
-    // Identify the target by public key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
+    // Remove by public key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
     let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
     let mut request =
         RemoveMachine { name: key.map_or(request.name, NodeId::to_string), dry_run: false, ..request };
