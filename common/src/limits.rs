@@ -46,9 +46,9 @@ pub const MAX_K2V_ROW: usize = 14 << 20;
 pub const K2V_WRITERS: usize = 256;
 /// The most writers allowed in a row or token. It must fit the merge of three replicas that each accepted [`K2V_WRITERS`] during a network partition.
 pub const MAX_K2V_WRITERS: usize = 1024;
-/// Longest text of a PollRange marker, in bytes.
+/// Longest encoded marker (the resume token of K2V's PollRange), in bytes.
 pub const MAX_MARKER_BYTES: usize = 48 << 10;
-/// Maximum number of logs and of individual items in a PollRange marker.
+/// Maximum number of change log positions, and of items listed as already seen, in a PollRange marker.
 pub const MAX_MARKER_LOGS: usize = 16;
 pub const MAX_MARKER_SEEN: usize = 256;
 

@@ -24,7 +24,7 @@ mod steps;
 
 const BLOCK: usize = 64;
 /// The number of blocks hashed before waiting streams can join a batch.
-const STEP: usize = 256;
+const BLOCKS_PER_STEP: usize = 256;
 
 /// The incremental MD5 state of one stream.
 #[derive(Clone, Debug)]
@@ -169,9 +169,9 @@ impl Md5Batcher {
     }
 }
 
-/// Hashes as many blocks of each job as the shortest has, at most [`STEP`].
+/// Hashes as many blocks of each job as the shortest has, at most [`BLOCKS_PER_STEP`].
 fn step(jobs: &mut [Job]) {
-    let count = jobs.iter().map(|job| job.data.len() / BLOCK).min().unwrap_or(0).min(STEP);
+    let count = jobs.iter().map(|job| job.data.len() / BLOCK).min().unwrap_or(0).min(BLOCKS_PER_STEP);
     if let [job] = jobs {
         compress(&mut job.md5.state, job.data[..count * BLOCK].as_chunks().0);
     } else {

@@ -17,7 +17,7 @@ pub fn rate_limit_key(peer: &str) -> Option<u128> {
 pub struct Network(Ipv6Net);
 
 /// The prefix length of the IPv4-mapped range in IPv6.
-const MAPPED: u8 = 96;
+const MAPPED_PREFIX_LEN: u8 = 96;
 
 fn mapped(address: IpAddr) -> Ipv6Addr {
     match address {
@@ -31,7 +31,7 @@ impl Network {
     pub fn parse(text: &str) -> Option<Self> {
         let (address, prefix) = text.split_once('/').map_or((text, None), |(a, prefix)| (a, Some(prefix)));
         let address: IpAddr = address.parse().ok()?;
-        let offset = if address.is_ipv4() { MAPPED } else { 0 };
+        let offset = if address.is_ipv4() { MAPPED_PREFIX_LEN } else { 0 };
         let prefix = prefix.map_or(Some(128), |prefix| prefix.parse::<u8>().ok()?.checked_add(offset))?;
         Ipv6Net::new(mapped(address), prefix).ok().map(Self)
     }
@@ -42,8 +42,8 @@ impl Network {
 
     /// Whether S3 would count a policy that allows this range as public.
     pub fn is_public(self) -> bool {
-        let is_mapped = self.0.prefix_len() >= MAPPED && self.0.addr().to_ipv4_mapped().is_some();
-        self.0.prefix_len() < if is_mapped { MAPPED + 8 } else { 32 }
+        let is_mapped = self.0.prefix_len() >= MAPPED_PREFIX_LEN && self.0.addr().to_ipv4_mapped().is_some();
+        self.0.prefix_len() < if is_mapped { MAPPED_PREFIX_LEN + 8 } else { 32 }
     }
 }
 

@@ -11,13 +11,13 @@ pub enum PlantedBug {
     SkipEpochCheck,
     /// A node releases a block at once, without checking for other references.
     ReleaseEarly,
-    /// A node accepts the second phase of a conditional write regardless of its row and its promises.
+    /// A node accepts the second phase of a conditional write without checking its stored row or its Paxos promises.
     AcceptWithoutCheck,
-    /// A node loses its promises when it restarts.
+    /// A node loses its Paxos promises when it restarts.
     PromisesNotDurable,
     /// A node lets any write delete a locked version.
     NodeIgnoresLocks,
-    /// A node does not report the rows that were written together with an object's row.
+    /// A node omits the companion rows (those written atomically with an object's row) from its reply to a Paxos prepare.
     IgnoreChanges,
     /// A node does not replay its redo records when it starts.
     SkipRedo,
@@ -40,7 +40,7 @@ pub enum PlantedBug {
     RemovalKeepsConnections,
     /// A gateway of an encrypted cluster accepts rows that are not authenticated.
     PlaintextAccepted,
-    /// A gateway accepts a genuine row in answer to a request for another one.
+    /// A gateway accepts an authentic row that is not the row it requested.
     MisplacedAccepted,
     /// A gateway sends the `ETag` of a client's condition to the storage nodes.
     EtagInCondition,
@@ -90,9 +90,9 @@ pub enum PlantedBug {
     NeighboursNotReplaced,
     /// A member adopts any layout that `force-new-cluster` created, even if that splits the cluster.
     FollowsForcedLayout,
-    /// Tombstones are collected without a new collection round.
+    /// Tombstones are collected without advancing the round counter by which replicas detect a rolled-back node.
     NoCollectionRounds,
-    /// A member confirms the time from the peer clocks it has sampled, even if there are too few.
+    /// A member confirms the current time by a majority of only the clocks that it has sampled, instead of a majority of all voters.
     TooFewClockSamples,
     /// Skipping a node and dropping a former partition consider only rows, not blocks and fragments.
     OnlyRowsCount,

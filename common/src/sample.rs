@@ -151,11 +151,11 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let remaining = self.length();
-        visitor.visit_seq(Parts { sampler: self, remaining })
+        visitor.visit_seq(Elements { sampler: self, remaining })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, remaining: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts { sampler: self, remaining })
+        visitor.visit_seq(Elements { sampler: self, remaining })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -164,12 +164,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         remaining: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts { sampler: self, remaining })
+        visitor.visit_seq(Elements { sampler: self, remaining })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let remaining = self.length();
-        visitor.visit_map(Parts { sampler: self, remaining })
+        visitor.visit_map(Elements { sampler: self, remaining })
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -182,7 +182,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
             Some(encoded) => {
                 Reader::strict(encoded).deserialize_struct(name, fields, visitor).map_err(Error::custom)
             }
-            None => visitor.visit_seq(Parts { sampler: self, remaining: fields.len() }),
+            None => visitor.visit_seq(Elements { sampler: self, remaining: fields.len() }),
         }
     }
 
@@ -209,12 +209,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 }
 
-struct Parts<'a> {
+struct Elements<'a> {
     sampler: &'a mut Sampler,
     remaining: usize,
 }
 
-impl<'de> SeqAccess<'de> for Parts<'_> {
+impl<'de> SeqAccess<'de> for Elements<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -224,7 +224,7 @@ impl<'de> SeqAccess<'de> for Parts<'_> {
     }
 }
 
-impl<'de> MapAccess<'de> for Parts<'_> {
+impl<'de> MapAccess<'de> for Elements<'_> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {

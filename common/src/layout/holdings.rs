@@ -65,7 +65,7 @@ pub struct Holdings {
     states: Vec<u8>,
     /// The newest layout version that this node has fully synced, or 0.
     synced: u64,
-    /// This node's state was rolled back and it has not caught up, so it cannot tell which partitions it held in between.
+    /// This node's state was rolled back and it has not caught up, so it cannot tell which partitions it held in the period that it lost.
     was_rolled_back: bool,
 }
 
@@ -111,7 +111,7 @@ impl Holdings {
 
     /// Updates the states when this node's stored layout changes from `before` to `after`.
     ///
-    /// `has_full_history` is true if the node's Paxos state shows that it voted on its first layout. The node then cannot have been wiped.
+    /// `has_full_history` is true if the node's Paxos state shows that it voted on its first layout, which proves that it has not been wiped since.
     pub fn learn(&mut self, me: NodeId, before: &ActiveLayout, after: &ActiveLayout, has_full_history: bool) {
         use PartitionState::{Leftover, Lost, Member, None};
         let first = before.is_empty();

@@ -93,7 +93,7 @@ impl Placement<'_> {
         for node in placed.iter().flatten().copied().map(usize::from) {
             free_slots[node] = free_slots[node].saturating_sub(1);
         }
-        let mut drawn: Vec<(u64, usize)> = Vec::new();
+        let mut candidates: Vec<(u64, usize)> = Vec::new();
         let mut has_added = false;
         for (partition, offered) in offers.iter_mut().enumerate() {
             let mut could_help = match last {
@@ -103,21 +103,21 @@ impl Placement<'_> {
             for &node in &*offered {
                 could_help[node] = false;
             }
-            drawn.clear();
+            candidates.clear();
             for (node, helps) in could_help.into_iter().enumerate() {
                 if helps && self.slots[node] > 0 {
                     // A full node is a candidate too, because one of its copies could move elsewhere. It gets a much lower weight than
                     // nodes with free slots.
                     let weight = (free_slots[node] << 16) + 1;
-                    drawn.push((self.problem.node_rank(node, partition) / weight, node));
+                    candidates.push((self.problem.node_rank(node, partition) / weight, node));
                 }
             }
-            if drawn.len() > count {
-                drawn.select_nth_unstable(count);
-                drawn.truncate(count);
+            if candidates.len() > count {
+                candidates.select_nth_unstable(count);
+                candidates.truncate(count);
             }
-            has_added |= !drawn.is_empty();
-            offered.extend(drawn.iter().map(|&(_, node)| node));
+            has_added |= !candidates.is_empty();
+            offered.extend(candidates.iter().map(|&(_, node)| node));
         }
         has_added
     }
@@ -135,7 +135,7 @@ impl Placement<'_> {
         nodes.map(|(&zone, &price)| zone_prices[zone] + 1 < price).collect()
     }
 
-    /// Solves the network in which each partition can go only to the nodes that it is offered.
+    /// Solves the network in which each partition can go only to its candidate nodes in `offers`.
     fn solve_with_offers(&self, offers: &[Vec<usize>]) -> Solution {
         let problem = self.problem;
         let free_copies = (problem.copies - problem.redundancy) as u32;
@@ -155,15 +155,15 @@ impl Placement<'_> {
             });
             let mut zones = Vec::new();
             for members in ordered.chunk_by(|a, b| problem.zone[*a] == problem.zone[*b]) {
-                let at_zone = network.add_vertex();
-                zones.push((problem.zone[members[0]], at_zone));
-                network.add(spread, at_zone, 1, 0);
+                let zone_vertex = network.add_vertex();
+                zones.push((problem.zone[members[0]], zone_vertex));
+                network.add(spread, zone_vertex, 1, 0);
                 if let Some(free) = free {
-                    network.add(free, at_zone, free_copies, 0);
+                    network.add(free, zone_vertex, free_copies, 0);
                 }
                 for &node in members {
                     let cost = u8::from(!held.contains(&(node as u16)));
-                    arcs.push((partition, node, network.add(at_zone, FIRST_NODE + node, 1, cost)));
+                    arcs.push((partition, node, network.add(zone_vertex, FIRST_NODE + node, 1, cost)));
                 }
             }
             vertices.push(Vertices { spread, free, zones });

@@ -62,7 +62,7 @@ pub struct Wait {
 /// Why a phase waits for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitReason {
-    /// The node is not known to have adopted this epoch; the newest it is known to have is `at` (0: none).
+    /// The node is not known to have adopted this epoch. `at` is the newest epoch that it has reported, or 0.
     Epoch { at: u64 },
     /// The node is still syncing data.
     Copies { partitions_left: u32, blocks_left: u64 },
@@ -84,10 +84,10 @@ pub fn waits_for(active: &ActiveLayout, acks: &Acks) -> Vec<Wait> {
     }
     let wait = |node: NodeId| {
         let progress = acks.get(&node).copied().unwrap_or_default();
-        let copies = active.phase == Phase::Introduced && active.current.roles.contains_key(&node);
+        let must_sync = active.phase == Phase::Introduced && active.current.roles.contains_key(&node);
         let reason = if progress.epoch < active.epoch {
             WaitReason::Epoch { at: progress.epoch }
-        } else if copies && progress.synced < active.current.version {
+        } else if must_sync && progress.synced < active.current.version {
             let Progress { partitions_left, blocks_left, .. } = progress;
             WaitReason::Copies { partitions_left, blocks_left }
         } else {

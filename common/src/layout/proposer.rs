@@ -77,7 +77,7 @@ pub struct Proposer {
     value: ActiveLayout,
     ballot: Ballot,
     /// The highest competing ballot seen.
-    outbid: Ballot,
+    competing_ballot: Ballot,
     /// The highest accepted value that the promises of this round report.
     highest_accepted: Option<(Ballot, ActiveLayout)>,
     acceptors: Acceptors,
@@ -97,7 +97,7 @@ impl Proposer {
         let acceptors = acceptors(&committed, &wanted);
         Ok(Self {
             ballot: Ballot::ZERO.next(random),
-            outbid: Ballot::ZERO,
+            competing_ballot: Ballot::ZERO,
             highest_accepted: None,
             tracker: tracker(&acceptors),
             acceptors,
@@ -140,7 +140,7 @@ impl Proposer {
 
     /// Starts the next round, above every ballot seen. `random` must be unique, as in [`Proposer::new`].
     pub fn restart(&mut self, random: u64) {
-        self.ballot = self.ballot.max(self.outbid).next(random);
+        self.ballot = self.ballot.max(self.competing_ballot).next(random);
         self.highest_accepted = None;
         if !self.committed.is_empty() {
             self.value = self.wanted.clone();
@@ -220,7 +220,7 @@ impl Proposer {
     }
 
     fn outbid_by(&mut self, node: NodeId, promised: Ballot) -> Step {
-        self.outbid = self.outbid.max(promised);
+        self.competing_ballot = self.competing_ballot.max(promised);
         self.fail(node)
     }
 
@@ -229,7 +229,7 @@ impl Proposer {
             return Step::Wait;
         }
         self.stage = Stage::Finished;
-        if self.outbid > self.ballot {
+        if self.competing_ballot > self.ballot {
             return Step::Restart;
         }
         Step::Unreachable { missing: self.tracker.failed().collect() }

@@ -166,7 +166,7 @@ impl Search<'_> {
 }
 
 /// Turns shapes into shares. Fragments that exist keep their slots. New parity fragments are spread evenly, because reads
-/// prefer the two halves.
+/// prefer the two data fragments, and should load all nodes equally.
 fn assign_shares(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>]) -> Vec<Vec<Share>> {
     let is_coded = |shares: &[Share]| shares.iter().all(|share| matches!(share, Share::Fragment(_)));
     // For each node, its fragments minus three times its parity fragments: zero if exactly a third are parity.

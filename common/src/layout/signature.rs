@@ -14,7 +14,7 @@ pub struct Signed {
     pub signature: Signature,
 }
 
-/// A layout's signature, if it has one. All values compare equal, because a layout stays the same when another gateway signs it.
+/// A layout's signature, if it has one. All values compare equal, so that comparing two layouts ignores which gateway signed them.
 #[derive(Clone, Debug, Default, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Endorsement(pub Option<Box<Signed>>);

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Problem {
     pub(super) partitions: usize,
     pub(super) copies: usize,
-    /// Different zones each partition must touch.
+    /// The number of distinct zones that each partition must span.
     pub(super) redundancy: usize,
     pub(super) zones: Vec<String>,
     /// The capacity of each node in bytes. A witness (a metadata-only node) counts as unlimited.
@@ -32,7 +32,7 @@ pub(super) struct Problem {
     members: Vec<Vec<usize>>,
     /// For each zone, a lower bound on the partition size used to count its nodes' slots (how many partitions each can hold).
     min_size: Vec<u64>,
-    /// The seeds of the pseudorandom preference order, for each node and zone.
+    /// The seeds of the pseudorandom preference order, one for each node and each zone.
     node_key: Vec<u64>,
     zone_key: Vec<u64>,
 }
@@ -81,12 +81,12 @@ impl Problem {
         self.min_size = self.members.iter().map(size_of).collect();
     }
 
-    /// The partitions of `size` bytes that `node` can take.
+    /// The number of partitions of `size` bytes that `node` can take.
     fn slots(&self, node: usize, size: u64) -> u64 {
         (self.capacity[node] / size.max(self.min_size[self.zone[node]])).min(self.partitions as u64)
     }
 
-    /// The partitions of `size` bytes that each node can take.
+    /// The number of partitions of `size` bytes that each node can take.
     pub(super) fn node_slots(&self, size: u64) -> Vec<u64> {
         (0..self.capacity.len()).map(|node| self.slots(node, size)).collect()
     }
@@ -102,7 +102,7 @@ impl Problem {
         mix(self.zone_key[zone] ^ mix(partition as u64))
     }
 
-    /// The partitions of `size` bytes that each zone can take, ignoring the zone redundancy.
+    /// The number of partitions of `size` bytes that each zone can take, ignoring the zone redundancy.
     pub(super) fn zone_slots(&self, size: u64) -> Vec<u64> {
         self.members.iter().map(|nodes| nodes.iter().map(|&node| self.slots(node, size)).sum()).collect()
     }
@@ -159,13 +159,13 @@ impl Problem {
                     }
                     let mut best = (source, received[source]);
                     for node in 0..node_count {
-                        let offer = (node, received[node] + 1);
+                        let candidate = (node, received[node] + 1);
                         if stored[node] < slots[node]
-                            && cheaper(offer, best)
+                            && cheaper(candidate, best)
                             && !copies.contains(&(node as u16))
                             && self.may_replace(copies, slot, node)
                         {
-                            best = offer;
+                            best = candidate;
                         }
                     }
                     let (destination, _) = best;
@@ -189,8 +189,8 @@ impl Problem {
         if self.zone[node] == self.zone[usize::from(copies[slot])] {
             return true;
         }
-        let first = |at: &usize| (0..*at).all(|before| zone_at(before) != zone_at(*at));
-        (0..copies.len()).filter(first).count() >= self.redundancy
+        let is_new_zone = |at: &usize| (0..*at).all(|before| zone_at(before) != zone_at(*at));
+        (0..copies.len()).filter(is_new_zone).count() >= self.redundancy
     }
 }
 

@@ -81,7 +81,7 @@ impl StagedChanges {
         offer
     }
 
-    /// Withdraws the offers of the nodes that have a role in `layout`, which only an operator may change.
+    /// Withdraws the offers of nodes that already have a role in `layout`, because only an operator may change an existing role.
     pub fn withdraw_offers(&mut self, layout: &Layout) {
         for node in &layout.nodes {
             if self.offered_by(*node, RegisterId::Role(*node)).is_some() {
@@ -144,23 +144,23 @@ impl StagedChanges {
         self.parameters.value.is_none() && self.roles().next().is_none()
     }
 
-    /// Stages a role for `node`, or its removal (`None`). Ignored if something newer is known.
+    /// Stages a role for `node`, or its removal (`None`). Ignored if the register has a newer stamp.
     pub fn stage_role(&mut self, node: NodeId, role: Option<Role>, stamp: Stamp) {
         let change = role.map_or(Change::Remove, Change::Assign);
         Crdt::merge(&mut self.roles, &LwwMap::from([(node, Lww::new(stamp, change))]));
     }
 
-    /// Withdraws what is staged for `node`. Ignored if something newer is known.
+    /// Withdraws what is staged for `node`. Ignored if the register has a newer stamp.
     pub fn withdraw_role(&mut self, node: NodeId, stamp: Stamp) {
         Crdt::merge(&mut self.roles, &LwwMap::from([(node, Lww::new(stamp, Change::Nothing))]));
     }
 
-    /// Stages parameters. Ignored if something newer is known.
+    /// Stages parameters. Ignored if the register has a newer stamp.
     pub fn stage_parameters(&mut self, parameters: Parameters, stamp: Stamp) {
         self.parameters.merge(&Lww::new(stamp, Some(parameters)));
     }
 
-    /// Stages the number of partitions of the first layout. Ignored if something newer is known.
+    /// Stages the number of partitions of the first layout. Ignored if the register has a newer stamp.
     pub fn stage_partition_bits(&mut self, bits: u8, stamp: Stamp) {
         self.partition_bits.merge(&Lww::new(stamp, Some(bits)));
     }

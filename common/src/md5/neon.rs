@@ -23,7 +23,7 @@ fn with_neon(states: &mut States, blocks: &Blocks<'_>) {
     compress!(states, blocks);
 }
 
-macro_rules! for_both {
+macro_rules! define_pair_ops {
     ($($name:ident: $instruction:ident),*) => {$(
         #[inline]
         #[target_feature(enable = "neon")]
@@ -32,7 +32,7 @@ macro_rules! for_both {
         }
     )*};
 }
-for_both!(add: vaddq_u32, and: vandq_u32, or: vorrq_u32, xor: veorq_u32);
+define_pair_ops!(add: vaddq_u32, and: vandq_u32, or: vorrq_u32, xor: veorq_u32);
 
 #[inline]
 #[target_feature(enable = "neon")]
@@ -67,14 +67,14 @@ fn rotate<const LEFT: i32, const RIGHT: i32>(x: Register) -> Register {
 #[target_feature(enable = "neon")]
 fn words(blocks: &Blocks<'_>, n: usize) -> [Register; 16] {
     let mut words = [splat(0); 16];
-    for (quarter, four) in words.as_chunks_mut::<4>().0.iter_mut().enumerate() {
+    for (quarter, four_words) in words.as_chunks_mut::<4>().0.iter_mut().enumerate() {
         for half in 0..2 {
             let lane_ptr = |lane: usize| blocks[4 * half + lane][n][16 * quarter..][..16].as_ptr();
             // SAFETY: a register holds these 16 bytes.
             let row = |lane: usize| vreinterpretq_u32_u8(unsafe { vld1q_u8(lane_ptr(lane)) });
             let (even, odd) = (vzipq_u32(row(0), row(2)), vzipq_u32(row(1), row(3)));
             let (low, high) = (vzipq_u32(even.0, odd.0), vzipq_u32(even.1, odd.1));
-            for (word, register) in four.iter_mut().zip([low.0, low.1, high.0, high.1]) {
+            for (word, register) in four_words.iter_mut().zip([low.0, low.1, high.0, high.1]) {
                 word[half] = register;
             }
         }

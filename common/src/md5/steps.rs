@@ -55,8 +55,8 @@ macro_rules! compress {
         const LEFT: i32 = ROUND.2[$step % 4];
         let [a, b, c, d] = $state;
         // Without `black_box` the compiler would add the constant last, on the critical path to the next step.
-        let ahead = std::hint::black_box(add($words[WORD], splat(SINES[16 * $round + $step])));
-        let sum = add(add(a, ahead), $mix(b, c, d));
+        let word_plus_sine = std::hint::black_box(add($words[WORD], splat(SINES[16 * $round + $step])));
+        let sum = add(add(a, word_plus_sine), $mix(b, c, d));
         $state = [d, add(rotate::<LEFT, { 32 - LEFT }>(sum), b), b, c];
     })*}};
 }

@@ -41,8 +41,8 @@ pub(super) struct Failures {
 
 impl Failures {
     pub(super) fn new(placement: &Placement, assumptions: &PlanAssumptions) -> Self {
-        let disk = |node: usize, part: f64| {
-            let refill = disk_refill(placement, assumptions, node, part);
+        let disk = |node: usize, fraction: f64| {
+            let refill = disk_refill(placement, assumptions, node, fraction);
             Failure::new(assumptions.disk_failure_rate, assumptions.disk_wait_secs, refill)
         };
         let site = |site: usize| {
@@ -51,7 +51,7 @@ impl Failures {
         };
         let nodes = placement.nodes.iter().enumerate();
         Self {
-            disks: nodes.map(|(i, node)| node.disks.iter().map(|&part| disk(i, part)).collect()).collect(),
+            disks: nodes.map(|(i, node)| node.disks.iter().map(|&fraction| disk(i, fraction)).collect()).collect(),
             sites: (0..placement.uplinks.len()).map(site).collect(),
             bad_sector_rate: assumptions.bad_sector_rate,
             scrub_interval: assumptions.scrub_interval_secs as f64 / YEAR_SECS,

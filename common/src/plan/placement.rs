@@ -107,10 +107,10 @@ impl Placement {
         let uplink = |site: &&PlanSite| {
             site.uplink_bits_per_sec.unwrap_or(request.assumptions.uplink_bits_per_sec) as f64 / 8.0
         };
-        let providers = |has_one: fn(&PlanSite) -> bool, off_site: usize| {
-            let unused = request.sites.iter().filter(|site| !is_used(site) && has_one(site)).count();
+        let providers = |has_provider: fn(&PlanSite) -> bool, off_site: usize| {
+            let unused = request.sites.iter().filter(|site| !is_used(site) && has_provider(site)).count();
             Providers {
-                sites: (0..sites.len()).filter(|&index| has_one(sites[index])).collect(),
+                sites: (0..sites.len()).filter(|&index| has_provider(sites[index])).collect(),
                 others: off_site.saturating_add(unused),
             }
         };

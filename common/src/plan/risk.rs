@@ -33,7 +33,7 @@ impl Occurrence {
     const NEVER: Self = Self { frequency: 0.0, probability: 0.0 };
     const ALWAYS: Self = Self { frequency: 0.0, probability: 1.0 };
 
-    /// A failure that matters with probability `weight`.
+    /// The occurrence of `failure`, scaled by `weight`: the probability that it affects the data in question.
     fn of(failure: Failure, weight: f64) -> Self {
         let frequency = failure.frequency() * weight;
         Self { frequency, probability: frequency * failure.duration }
@@ -65,8 +65,8 @@ fn cuts(group: &Group, condition: impl Fn(Members) -> bool) -> Vec<(Cut, Members
         let disabled = group.select(|_, member| {
             component == Component::Node(member.node) || component == Component::Site(member.site)
         });
-        let with_part: Vec<Members> = failed.iter().map(|members| members | disabled).collect();
-        failed.extend(with_part);
+        let with_component: Vec<Members> = failed.iter().map(|members| members | disabled).collect();
+        failed.extend(with_component);
     }
     let indexes = |subset: usize| (0..components.len()).filter(move |i| subset & (1 << i) != 0);
     let is_minimal = |subset: &usize| {
@@ -129,12 +129,12 @@ pub(super) fn tolerance(placement: &Placement) -> (usize, usize) {
 
 /// The expected number of data losses per year from failed disks and destroyed sites.
 pub(super) fn loss_rate(placement: &Placement, failures: &Failures) -> f64 {
-    let state = |cut: &Cut| {
+    let occurrence = |cut: &Cut| {
         cut.iter()
             .map(|&component| any_block_missing(failures, component))
             .fold(Occurrence::ALWAYS, Occurrence::and)
     };
-    minimal(&all_cuts(placement, Group::is_fatal)).map(|cut| state(cut).frequency).sum()
+    minimal(&all_cuts(placement, Group::is_fatal)).map(|cut| occurrence(cut).frequency).sum()
 }
 
 /// The expected number of blocks lost per year because a bad sector hits a copy or fragment that has no redundancy left. The model
@@ -192,7 +192,7 @@ fn needed_providers(placement: &Placement, fails: impl Fn(&Group, Members) -> bo
     if gateways.sites.iter().any(serves_alone) { vec![gateways] } else { vec![gateways, bridges] }
 }
 
-/// The fraction of the time in which one of the cuts holds, or all providers of one kind are offline.
+/// The fraction of the time in which all components of some cut set have failed, or all providers of a `needed` service are offline.
 fn downtime(
     mut cuts: BTreeSet<Cut>,
     needed: &[&Providers],
@@ -203,12 +203,12 @@ fn downtime(
         |providers: &Providers| -> Cut { providers.sites.iter().copied().map(Component::Site).collect() };
     let needed = || needed.iter().copied().filter(|providers| providers.sites.len() <= MAX_CUT_SITES);
     cuts.extend(needed().filter(|providers| providers.others == 0).map(sites));
-    let with_others = needed().filter(|providers| providers.others > 0).filter_map(|providers| {
+    let off_site_outages = needed().filter(|providers| providers.others > 0).filter_map(|providers| {
         let sites = sites(providers);
         let is_counted = cuts.iter().any(|cut| cut.iter().all(|component| sites.contains(component)));
         (!is_counted).then(|| probability(&sites) * failures.site_downtime.powf(providers.others as f64))
     });
-    minimal(&cuts).map(&probability).chain(with_others).fold(0.0, union_probability)
+    minimal(&cuts).map(&probability).chain(off_site_outages).fold(0.0, union_probability)
 }
 
 /// The fraction of the time in which no gateway reaches a write quorum of some partition.

@@ -141,8 +141,8 @@ fn the_closed_form_is_within_ten_percent_of_the_monte_carlo_run() {
             disk_wait_secs: 20 * DAY_SECS,
             ..PlanAssumptions::default()
         };
-        let (closed, run) = (estimated(&request, scheme), simulate(&request, scheme, 1, 1500).unwrap());
-        for (expected, found) in [(closed.yearly_loss, run.loss), (closed.yearly_block_loss, run.block_loss)]
+        let (closed_form, run) = (estimated(&request, scheme), simulate(&request, scheme, 1, 1500).unwrap());
+        for (expected, found) in [(closed_form.yearly_loss, run.loss), (closed_form.yearly_block_loss, run.block_loss)]
         {
             assert!(found.cases >= 1500, "{scheme}: {run:?}");
             assert!((found.yearly / expected - 1.0).abs() < 0.1, "{scheme}: {expected}, {run:?}");
@@ -286,7 +286,7 @@ fn a_site_that_serves_by_itself_needs_no_bridge() {
 }
 
 #[test]
-fn repair_between_closed_sites_uses_the_uplink_of_the_bridge() {
+fn repair_between_sites_without_an_open_port_uses_the_uplink_of_the_bridge() {
     for scheme in [Scheme::ThreeCopies, Scheme::Coded] {
         let with = |open: &[usize]| estimated(&with_network(three_sites(), &[0], open), scheme);
         let (one, two) = (with(&[0]), with(&[0, 1]));

@@ -12,14 +12,14 @@ pub(super) struct Refill {
     pub secs: f64,
 }
 
-/// The refill of the disk that holds the fraction `part` of the blocks of `node`. `None` if nothing can be restored.
+/// The refill of the disk that holds `fraction` of the blocks of `node`. `None` if nothing can be restored.
 pub(super) fn disk_refill(
     placement: &Placement,
     assumptions: &PlanAssumptions,
     node: usize,
-    part: f64,
+    fraction: f64,
 ) -> Option<Refill> {
-    refill(placement, assumptions, |member| member.node == node, Some(part))
+    refill(placement, assumptions, |member| member.node == node, Some(fraction))
 }
 
 /// The refill of all disks of a site at once. `None` if nothing can be restored.
@@ -66,10 +66,10 @@ fn refill(
         for member in group.members.iter().filter(|member| is_lost(member)) {
             let bytes = data * group.fraction * member.size();
             restored[member.node] += bytes;
-            for (site, part) in sources(placement, group, lost, member.site) {
-                fetched[member.node] += bytes * part;
+            for (site, ratio) in sources(placement, group, lost, member.site) {
+                fetched[member.node] += bytes * ratio;
                 if site != member.site {
-                    send(placement, &mut sent, (site, member.site), bytes * part);
+                    send(placement, &mut sent, (site, member.site), bytes * ratio);
                 }
             }
         }
@@ -89,10 +89,10 @@ fn refill(
 
 /// The sites that a member at `site` fetches from, each with the bytes that it sends for one byte restored.
 fn sources(placement: &Placement, group: &Group, lost: Members, site: usize) -> Vec<(usize, f64)> {
-    let left =
+    let survivors =
         group.members.iter().enumerate().filter(|(i, _)| lost & (1 << i) == 0).map(|(_, member)| member);
     let (whole, fragments): (Vec<&Member>, Vec<&Member>) =
-        left.filter(|member| member.share != Share::Nothing).partition(|member| member.share == Share::Whole);
+        survivors.filter(|member| member.share != Share::Nothing).partition(|member| member.share == Share::Whole);
     if whole.is_empty() {
         // A fragment is rebuilt from both others.
         return fragments.iter().map(|member| (member.site, 1.0)).collect();
@@ -123,7 +123,7 @@ fn uplink_secs(placement: &Placement, sent: &[f64]) -> f64 {
     sent.iter().zip(&placement.uplinks).map(|(bytes, uplink)| bytes / uplink).fold(0.0, f64::max)
 }
 
-/// Bytes a second of a large download at the slowest site that stores data. `None` if no download leaves its site.
+/// The rate of a large download, in bytes per second, at the slowest site that stores data. `None` if every download is served locally.
 pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
     let stores = |site: &usize| {
         let mut members = placement.groups.iter().flat_map(|group| &group.members);

@@ -51,7 +51,7 @@ condition_keys! {
     MaxKeys "s3:max-keys",
     VersionId "s3:versionid",
     RequestObjectTagKeys "s3:RequestObjectTagKeys",
-    /// `true` for a write that makes an object, `false` for one that prepares it, such as a part.
+    /// `true` for a request that creates an object, `false` for an earlier step such as uploading a part.
     ObjectCreationOperation "s3:ObjectCreationOperation",
     LockMode "s3:object-lock-mode",
     LockRetainUntilDate "s3:object-lock-retain-until-date",

@@ -66,14 +66,14 @@ impl Policy {
     }
 
     fn read(text: &[u8], bucket: Option<&str>) -> Result<Self, PolicyError> {
-        let top = "the policy";
+        let root_path = "the policy";
         if text.len() > super::MAX_POLICY {
-            return Err(PolicyError::new(top, format!("it is longer than {} bytes", super::MAX_POLICY)));
+            return Err(PolicyError::new(root_path, format!("it is longer than {} bytes", super::MAX_POLICY)));
         }
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let json =
-            serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("invalid JSON: {e}")))?;
-        let mut fields = Fields::of(json, top)?;
+            serde_json::from_slice(text).map_err(|e| PolicyError::new(root_path, format!("invalid JSON: {e}")))?;
+        let mut fields = Fields::of(json, root_path)?;
         if let Some(id) = fields.take("Id") {
             one_string(id, "Id")?;
         }
@@ -177,10 +177,10 @@ impl Policy {
             return false;
         }
         let listed = &statement.actions;
-        let names = |action| listed.has(|pattern| actions::matches_action(pattern, action));
+        let covers = |action| listed.has(|pattern| actions::matches_action(pattern, action));
         match (actions::closest_s3_action(query.action), statement.effect) {
-            (None, _) => names(query.action),
-            (Some(nearest), Effect::Deny) => names(query.action) || (!listed.negated && names(nearest)),
+            (None, _) => covers(query.action),
+            (Some(s3_action), Effect::Deny) => covers(query.action) || (!listed.negated && covers(s3_action)),
             (Some(_), Effect::Allow) => {
                 let is_session = self.bucket.is_empty();
                 let allows = |pattern: &Pattern| {

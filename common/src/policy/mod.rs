@@ -52,7 +52,7 @@ pub trait PolicyContext {
         false
     }
 
-    /// Whether conditions on a key were checked for an earlier request, which this one continues. They then hold in
+    /// Whether conditions on a key were checked when this request's multipart upload was created. Such conditions hold in
     /// `Allow` statements and fail in `Deny` statements.
     fn was_checked(&self, _: &ConditionKey) -> bool {
         false

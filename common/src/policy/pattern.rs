@@ -16,9 +16,9 @@ pub(super) struct Pattern(Vec<Piece>);
 enum Piece {
     Char(char),
     /// `?`
-    One,
+    AnyChar,
     /// `*`
-    Any,
+    Star,
     /// `${…}`, with the default value for requests that lack the key.
     Variable(ConditionKey, Option<String>),
 }
@@ -27,8 +27,8 @@ impl Pattern {
     /// A pattern with wildcards and without variables.
     pub(super) fn plain(text: &str) -> Self {
         let piece = |c| match c {
-            '?' => Piece::One,
-            '*' => Piece::Any,
+            '?' => Piece::AnyChar,
+            '*' => Piece::Star,
             c => Piece::Char(c),
         };
         Self(text.chars().map(piece).collect())
@@ -85,8 +85,8 @@ impl Pattern {
             match piece {
                 _ if seen == folder.len() => return true,
                 // A wildcard or variable could match the entire remainder.
-                Piece::Any | Piece::Variable(..) => return true,
-                Piece::One => seen += 1,
+                Piece::Star | Piece::Variable(..) => return true,
+                Piece::AnyChar => seen += 1,
                 Piece::Char(c) if *c == folder[seen] => seen += 1,
                 Piece::Char(_) => return false,
             }
@@ -95,7 +95,7 @@ impl Pattern {
     }
 
     pub(super) fn is_everything(&self) -> bool {
-        self.0.iter().all(|piece| *piece == Piece::Any)
+        self.0.iter().all(|piece| *piece == Piece::Star)
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = &ConditionKey> {
@@ -112,7 +112,7 @@ impl Pattern {
         let mut rest = &self.0[..];
         for expected in bucket.chars().chain(['/']) {
             match rest.split_first()? {
-                (Piece::Any, _) => break,
+                (Piece::Star, _) => break,
                 (Piece::Char(c), _) if *c != expected => return None,
                 (_, tail) => rest = tail,
             }
@@ -122,16 +122,16 @@ impl Pattern {
 
     /// Replaces this pattern's trailing `*` with `other`, which must begin with `*`. Any text that matches the result matches both patterns.
     pub(super) fn narrowed(&self, other: &Self) -> Option<Self> {
-        let (Piece::Any, start) = self.0.split_last()? else { return None };
-        (other.0.first() == Some(&Piece::Any)).then(|| Self([start, &other.0].concat()))
+        let (Piece::Star, start) = self.0.split_last()? else { return None };
+        (other.0.first() == Some(&Piece::Star)).then(|| Self([start, &other.0].concat()))
     }
 
     /// For a pattern without variables: its source text, and a sample string that matches it.
     pub(super) fn text_and_sample(&self) -> (String, String) {
         let both = |piece: &Piece| match piece {
             Piece::Char(c) => (*c, *c),
-            Piece::One => ('?', WILDCARD_SAMPLE),
-            Piece::Any | Piece::Variable(..) => ('*', WILDCARD_SAMPLE),
+            Piece::AnyChar => ('?', WILDCARD_SAMPLE),
+            Piece::Star | Piece::Variable(..) => ('*', WILDCARD_SAMPLE),
         };
         self.0.iter().map(both).unzip()
     }
@@ -186,22 +186,22 @@ fn matches(
     step: impl Fn() -> bool,
 ) -> bool {
     let (mut at, mut rest) = (0, text.chars());
-    let mut last_any = None;
+    let mut last_star = None;
     while let Some(next) = rest.clone().next() {
         if !step() {
             return false;
         }
         match pattern.get(at) {
-            Some(Piece::Any) if at + 1 == pattern.len() => return true,
-            Some(Piece::Any) => {
+            Some(Piece::Star) if at + 1 == pattern.len() => return true,
+            Some(Piece::Star) => {
                 at += 1;
-                last_any = Some((at, rest.clone()));
+                last_star = Some((at, rest.clone()));
                 continue;
             }
-            Some(Piece::One) => {}
+            Some(Piece::AnyChar) => {}
             Some(Piece::Char(c)) if same(*c, next) => {}
             _ => {
-                let Some((after, from)) = &mut last_any else { return false };
+                let Some((after, from)) = &mut last_star else { return false };
                 from.next();
                 (at, rest) = (*after, from.clone());
                 continue;
@@ -210,7 +210,7 @@ fn matches(
         at += 1;
         rest.next();
     }
-    pattern[at..].iter().all(|piece| *piece == Piece::Any)
+    pattern[at..].iter().all(|piece| *piece == Piece::Star)
 }
 
 #[cfg(test)]

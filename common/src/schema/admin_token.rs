@@ -8,7 +8,7 @@ use crate::hash::Hash;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of endpoints in a token's scope, and the maximum length of a name.
+/// The maximum number of endpoints in a token's scope, and the maximum length of an endpoint's name.
 const MAX_SCOPE: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

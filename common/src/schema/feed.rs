@@ -147,7 +147,7 @@ pub enum EventBody {
     Sealed(Sealed),
 }
 
-/// The commit state of an event. A merge keeps the later variant; between equal variants, the body with the newer key generation wins.
+/// The commit state of an event. A merge keeps the later variant; between equal variants, the body under the newer encryption key wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventState {
     /// The event was sent together with a write attempt, which may not have taken effect.

@@ -76,7 +76,7 @@ pub struct VersionExtension {
     pub sealed: Option<Sealed>,
     /// Set if the stored row is encrypted but its blocks are not yet.
     pub has_plain_blocks: bool,
-    /// The version's storage class. It is coded only if its block references already are, because they decide how nodes store the blocks.
+    /// The version's storage class. It becomes `Coded` only after its block references have, because nodes store blocks by the references' class.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
     pub class: StorageClass,
 }
@@ -137,7 +137,7 @@ pub enum ObjectData {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         digests: Vec<Hash>,
     },
-    /// In the row itself, as the ciphertext of one block. Used with a customer's key.
+    /// In the row itself, as the ciphertext of one block. Used for SSE-C.
     InlineBlock {
         entry: BlockEntry,
         #[serde(with = "serde_bytes")]
@@ -160,9 +160,9 @@ impl ObjectData {
 /// One block of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockEntry {
-    /// Hash of the plain block, or of its ciphertext if it is encrypted.
+    /// Hash of the block's plaintext, or of its ciphertext if it is encrypted.
     pub hash: Hash,
-    /// Plain bytes in the block.
+    /// The length of the block's plaintext, in bytes.
     pub len: u32,
     /// The block's decryption key, if the block is encrypted. In an encrypted cluster, storage nodes never see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -206,7 +206,7 @@ impl ObjectRow {
         Self { bucket, shard, key, slot: Slot::Null, stamp, state }
     }
 
-    /// Whether the row is one of [`ObjectRow::current`].
+    /// Whether this is the row of the key's current object ([`ObjectRow::current`]).
     pub fn is_current(&self) -> bool {
         self.slot == Slot::Null
     }

@@ -245,7 +245,7 @@ impl ObjectMetadata {
         self.set(UPLOAD_CHECKSUM, method.map(ChecksumMethod::format));
     }
 
-    /// The encryption mode that the client requested. A malformed value returns `None`, but SSE-C block keys remain encrypted.
+    /// The encryption mode that the client requested. `None` if malformed, which exposes no SSE-C data because its block keys stay encrypted.
     pub fn encryption(&self) -> Option<Encryption> {
         Encryption::parse(self.get(ENCRYPTION)?)
     }
