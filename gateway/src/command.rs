@@ -48,7 +48,7 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Loads the files that the configuration names, as a start would.
+/// Loads the files that the configuration names, as startup does.
 async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     if let (Some(certificate), Some(key)) = (config.s3_api.tls_cert.clone(), config.s3_api.tls_key.clone()) {
         Tls::load(&Env::real(), TlsFiles { certificate, key }).await?;
@@ -87,20 +87,20 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     runtime.block_on(async {
         let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
-        let lines = telemetry.log_filter_handle();
+        let log_filter = telemetry.log_filter_handle();
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
-        let reloads = loaded.follow(&env, move |log| lines.change(log));
+        let reloads = loaded.follow(&env, move |log| log_filter.change(log));
         let supervisor = arguments
             .hold
             .then(|| Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?))
             .transpose()?;
-        let release = async {
+        let stdin_closed = async {
             if let Some(mut pipe) = supervisor {
                 // An error counts as end of input.
                 let _ = pipe.read_to_end(&mut Vec::new()).await;
             }
         };
-        let result = daemon::run(reloads, bandwidth_file, env.clone(), release, stop_signal()).await;
+        let result = daemon::run(reloads, bandwidth_file, env.clone(), stdin_closed, stop_signal()).await;
         telemetry.shutdown(&env).await;
         result
     })

@@ -106,18 +106,18 @@ pub fn start(parts: Parts) -> Core {
     let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
     let membership = Membership::new(cluster.clone(), None, storage_peers, StagedChanges::default());
     membership.start();
-    // Writes are ordered by the local clock, because the cluster's time can step.
+    // Writes are ordered by the local clock, because the cluster's time can jump.
     let hybrid_clock = HybridClock::new(env.clone());
     env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::new(cluster.clone(), &domain));
     let env = with_cluster_time(env, membership.clone());
-    let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
+    let (planted_bugs, traffic) = (domain.planted, Arc::<Traffic>::default());
     let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));
     let gateway = Gateway::with_clock(env.clone(), hybrid_clock, store, domain.clone());
-    let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
-    let offline = Offline::new(cluster, gateway.clone(), stale);
-    worker::start(&gateway, LayoutDriver::new(membership.clone(), planted));
-    let resealer = Resealer::start(&gateway, membership.clone(), request_count(&traffic), planted);
+    let offline_gateway = gateway.for_offline_reads(env.clone(), reachable, domain);
+    let offline = Offline::new(cluster, gateway.clone(), offline_gateway);
+    worker::start(&gateway, LayoutDriver::new(membership.clone(), planted_bugs));
+    let resealer = Resealer::start(&gateway, membership.clone(), request_count(&traffic), planted_bugs);
     Core { env, gateway, membership, resealer, offline, traffic }
 }
 
@@ -157,7 +157,7 @@ impl Clock for ClusterClock {
     }
 }
 
-/// Requests on these ports do not count as traffic.
+/// Requests on these ports do not count as client traffic, so they do not throttle background work.
 const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
 
 /// Records a port's requests in the metrics.
@@ -291,7 +291,7 @@ pub async fn run(
     let root_domain = config.s3_api.root_domain.clone();
     let s3 = WithMinioPaths { s3, gateway: core.gateway.clone(), monitor: monitor.clone(), root_domain };
     let delivery = start_background_work(config, &core, &ports, monitor.clone());
-    operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), reloads).await?;
+    open_operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), reloads).await?;
     let released = async {
         release.await;
         monitor.set_s3_gated(false);
@@ -412,7 +412,7 @@ fn instance_name(config: &GatewayConfig) -> String {
 }
 
 /// Opens the admin and console ports, if configured. Their reloadable settings follow `reloads`.
-async fn operator_ports(
+async fn open_operator_ports(
     config: &GatewayConfig,
     core: &Core,
     ports: &Ports,
@@ -428,7 +428,7 @@ async fn operator_ports(
     let env = &ports.env;
     let admin = Arc::new(admin(config, core, ports, tls.clone(), monitor));
     env.spawn("health of the nodes", admin.clone().watch_nodes());
-    sample_cluster(&ports.metrics, &admin, config)?;
+    register_gauges(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {
         env: core.env.clone(),
         admin: admin.clone(),
@@ -543,7 +543,7 @@ fn admin(
 }
 
 /// Updates the cluster and buffer gauges before each scrape.
-fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
+fn register_gauges(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;
     let workers = WorkerMetrics::new(metrics)?;

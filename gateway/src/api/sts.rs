@@ -229,10 +229,10 @@ fn error_document(error: &S3Error, id: &str) -> XmlWriter {
 
 impl<H: Handler> Handler for WithSts<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
-        let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let content_type = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
         let is_sts = request.method() == Method::POST
             && request.uri().path() == "/"
-            && kind.starts_with(b"application/x-www-form-urlencoded");
+            && content_type.starts_with(b"application/x-www-form-urlencoded");
         if !is_sts {
             return self.s3.handle(request, info);
         }

@@ -139,7 +139,7 @@ impl WebRequest<'_> {
         let permit = authorize::authorize(self.gateway, requested).await.map_err(refusal)?;
         let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
             Ok(open) => open,
-            // Unlike the S3 port, a website says that a page is missing if the page would be public.
+            // Unlike the S3 port, a website returns 404 for a missing key if an object at that key would be public.
             Err(error @ DomainError::NoSuchKey { .. })
                 if !permit.needs_object_check() || permit.reveals_absence() =>
             {
@@ -171,7 +171,7 @@ impl WebRequest<'_> {
         }
     }
 
-    /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
+    /// Builds the response for an object. The query is ignored, so that visitors cannot override headers with `response-*` parameters.
     async fn response(
         &self,
         request_headers: &HeaderMap,
@@ -193,15 +193,15 @@ fn redirect(web_request: &WebRequest<'_>, to: &RedirectTarget) -> Response<Respo
     };
     let host = to.host.as_deref().unwrap_or(web_request.host);
     let status = StatusCode::from_u16(to.code).unwrap_or(StatusCode::MOVED_PERMANENTLY);
-    let (start, rest) = (url_text(&to.replacement), percent::encode(&to.key, false));
+    let (start, rest) = (encode_rule_text(&to.replacement), percent::encode(&to.key, false));
     redirect_to(status, &format!("{protocol}://{host}/{start}{rest}"))
 }
 
-/// A rule's text, with only the characters encoded that are invalid in a URL.
-fn url_text(text: &str) -> String {
-    let piece =
+/// Percent-encodes a routing rule's replacement text, leaving visible ASCII characters unchanged.
+fn encode_rule_text(text: &str) -> String {
+    let encode_char =
         |c: char| if c.is_ascii_graphic() { c.to_string() } else { percent::encode(&c.to_string(), false) };
-    text.chars().map(piece).collect()
+    text.chars().map(encode_char).collect()
 }
 
 /// The path of a folder. Its own leading slash is encoded, because browsers read `//name` as a host.
@@ -221,12 +221,12 @@ fn redirect_to(status: StatusCode, to: &str) -> Response<ResponseBody> {
 /// A minimal error page. Its text may come from visitors, so it is escaped.
 fn default_error_page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let text = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    let (code, message) = (error.code.name(), text(&error.message));
+    let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let (code, message) = (error.code.name(), escape(&error.message));
     let html = format!(
         "<!DOCTYPE html>\n<html><head><meta charset=\"utf-8\"><title>{status}</title></head>\n<body><h1>{status}</h1>\
          <ul><li>Code: {code}</li><li>Message: {message}</li><li>RequestId: {}</li></ul></body></html>\n",
-        text(&info.id)
+        escape(&info.id)
     );
     let mut response = typed_response("text/html; charset=utf-8", html.into_bytes());
     *response.status_mut() = status;

@@ -123,12 +123,12 @@ impl Rules {
         }
     }
 
-    /// The sets of objects for which [`Rules::evaluate`] may answer differently.
+    /// The sets of object keys that the policy distinguishes: [`Rules::evaluate`] may decide differently for each set.
     pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
         self.policy.as_ref().map(|policy| policy.regions(query, request, limit)).unwrap_or_default()
     }
 
-    /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
+    /// Whether the policy or the bucket's ACL could allow `query`, on some object and with some condition values.
     pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         let by_acl = |(action, permission): &(&str, Permission)| {
             *action == query.action && self.acl_grants(&self.acl, *permission, query.key)

@@ -142,7 +142,7 @@ pub enum DomainError {
     /// `why` is the witness's own message, which names no address.
     #[error("the write needs the witness's spool, which has no space: {why}")]
     SpoolFull { why: String },
-    /// This gateway is at a limit of its own: the client should slow down.
+    /// This gateway has reached a local resource limit: the client should slow down.
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
     /// A write lost to concurrent writes on every attempt.

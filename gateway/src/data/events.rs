@@ -33,12 +33,12 @@ pub struct Events {
     env: Env,
     queue: Mutex<VecDeque<(String, Event)>>,
     /// Held during a flush. Stores when expired events were last deleted.
-    writing: tokio::sync::Mutex<Option<Duration>>,
+    flush_lock: tokio::sync::Mutex<Option<Duration>>,
 }
 
 impl Events {
     pub(crate) fn new(env: Env) -> Self {
-        Self { env, queue: Mutex::default(), writing: tokio::sync::Mutex::default() }
+        Self { env, queue: Mutex::default(), flush_lock: tokio::sync::Mutex::default() }
     }
 
     /// Records an administrative change.
@@ -68,7 +68,7 @@ impl Events {
 
     /// Flushes the queue, and deletes expired events.
     pub async fn write(&self, items: &Items) -> ItemResult<()> {
-        let mut last_pruned = self.writing.lock().await;
+        let mut last_pruned = self.flush_lock.lock().await;
         let bucket = Bucket::system(SYSTEM_BUCKET);
         loop {
             let Some((key, event)) = self.queue.lock().front().cloned() else { break };
@@ -92,8 +92,8 @@ impl Events {
 
     /// Lists events, newest first, optionally from where an earlier page ended.
     ///
-    /// An event's position is its time and a suffix. That is also its key, except for observations, which are all stored at the start of their
-    /// minute. Observations (recorded by `record_observation`) from the page's last minute are therefore read separately.
+    /// Events are ordered by position: a timestamp plus a suffix. An administrative change uses its position as its sort key, but
+    /// `record_observation` rounds the key down to the minute. The observations of the page's oldest minute therefore need a second read.
     pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
         let limit = limit.max(1);
         let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };
@@ -114,7 +114,7 @@ impl Events {
     }
 }
 
-/// Adds the events of one search by their positions. Returns the first key that was not read.
+/// Runs one search and adds its events to `found`, keyed by position. Returns the first key that was not read.
 async fn read_into(
     found: &mut BTreeMap<String, Event>,
     items: &Items,

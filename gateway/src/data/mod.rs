@@ -1,10 +1,10 @@
 //! The data layer: the operations behind the APIs. [`Control`] has keys, buckets and their settings, [`Objects`] has objects and uploads, and
-//! [`Items`] has K2V items. During a migration, [`Overlay`] merges the objects with those of an origin.
+//! [`Items`] has K2V items. During a migration, [`Overlay`] merges the objects with those of the source store (the origin).
 //!
 //! They build on typed quorum operations (`rows`), the blocks of versions (`blocks`), and the storage nodes behind a trait ([`store`]). Nothing
 //! here knows HTTP or XML. These rules hold throughout:
 //!
-//! - An operation that fails leaves what was visible before. One that succeeds is durable on a write quorum.
+//! - An operation that fails leaves the previously visible data in place. One that succeeds is durable on a write quorum.
 //! - Every version id is used by one attempt only, because a deleted block reference cannot be restored.
 //! - Memory for block data is claimed before it is filled, and released when the last user of the bytes is done.
 
@@ -155,8 +155,8 @@ impl Gateway {
         Arc::new(Self { control, objects, overlay, items, events, feed, memory, env, workers })
     }
 
-    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds
-    /// none. Small bodies are bounded by the number of requests alone.
+    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds none.
+    /// Small bodies need no claim, because the limit on concurrent requests bounds their memory.
     pub async fn reserve_body_memory(
         &self,
         body_memory: &mut BodyMemory,

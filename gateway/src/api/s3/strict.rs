@@ -27,7 +27,7 @@ const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
 impl UnsupportedHeader {
     fn matches(&self, header: &str) -> bool {
         match self.header.strip_suffix('*') {
-            Some(start) => header.starts_with(start),
+            Some(prefix) => header.starts_with(prefix),
             None => header == self.header,
         }
     }

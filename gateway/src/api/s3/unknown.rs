@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The maximum number of distinct names in the metric, because clients choose them. Further names count as `other`.
+/// Caps the metric's label cardinality, because clients choose the names. Further names count as `other`.
 const MAX_NAMES: usize = 100;
 const MAX_NAME_LEN: usize = 64;
 
@@ -65,7 +65,7 @@ const KNOWN: [&str; 44] = [
 fn is_known(header: &str) -> bool {
     let Some(name) = header.strip_prefix("x-amz-") else { return true };
     KNOWN.iter().any(|known| match known.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
+        Some(prefix) => name.starts_with(prefix),
         None => name == *known,
     })
 }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn large_windows_leave_a_third_of_the_budget() {
+    fn optional_claims_leave_a_third_of_the_budget_free() {
         let budget = Budget::new(12 * PAGE, "test");
         let _held = budget.try_claim(7 * PAGE).unwrap();
         assert!(budget.can_spare(PAGE));

@@ -194,7 +194,7 @@ impl Digester {
 /// A task that digests blocks in the order given. Dropping it ends the task.
 pub(crate) struct DigestTask {
     blocks: mpsc::Sender<Bytes>,
-    /// Blocks up to this count must be digested without waiting for an MD5 batch to fill, or the upload would stall.
+    /// The first `due` blocks must be digested without waiting for an MD5 batch to fill, or the upload would stall.
     due: watch::Sender<usize>,
     pushed: usize,
     result: oneshot::Receiver<Digester>,

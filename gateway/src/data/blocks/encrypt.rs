@@ -35,7 +35,7 @@ fn masked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
     BlockEntry { key: entry.key.map(|key| customer_key.mask(&entry.hash, key)), ..entry }
 }
 
-/// Reverses [`masked`]. The caller must have verified the customer key: a wrong one makes good copies look corrupt.
+/// Reverses [`masked`]. The caller must have verified the customer key: a wrong one makes intact replicas look corrupt.
 pub(super) fn unmasked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
     let Some(customer_key) = customer_key else { return entry };
     BlockEntry { key: entry.key.map(|key| customer_key.unmask(&entry.hash, key)), ..entry }

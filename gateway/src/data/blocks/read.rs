@@ -1,12 +1,12 @@
 //! Downloads: streams the verified blocks of a range in order, with prefetching.
 //!
-//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
-//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
-//! prefetch a window of blocks, which follows the link and the client's speed (`proto::transport::flow_control`).
+//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is hedged. When less than
+//! half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks prefetch a window of blocks, sized by the link's
+//! capacity and the client's speed (`proto::transport::flow_control`).
 //!
-//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw
-//! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
-//! chunks, one round trip per GiB.
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw block is never
+//! copied, a compressed one once; a block costs about five allocations. A long block list is stored in separate manifest rows, which are read on
+//! demand: one round trip per GiB.
 //!
 //! An encrypted block is decrypted in place. If it was compressed first, it must be fetched whole. A prefetch starts before the
 //! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
@@ -123,7 +123,7 @@ impl Blocks {
 /// Iterates over the pieces of a range.
 struct Plan {
     version: VersionId,
-    /// Blocks known and not yet planned; the first begins at `position`.
+    /// Loaded block entries that have not been yielded yet. The first starts at object offset `position`.
     blocks: VecDeque<BlockEntry>,
     position: u64,
     /// The next manifest row to read, and how many there are.
@@ -226,7 +226,7 @@ impl Plan {
         }
     }
 
-    /// The next piece among the blocks known.
+    /// The next piece from the block entries already loaded.
     fn pop(&mut self) -> Option<Piece> {
         while self.position < self.range.end {
             let entry = self.blocks.pop_front()?;
@@ -269,7 +269,7 @@ impl Plan {
     }
 }
 
-/// All pieces of a range, for operations that refer to blocks.
+/// All pieces of a range, for operations that work on block entries instead of a byte stream.
 pub(crate) async fn pieces(
     blocks: &Arc<Blocks>,
     version: VersionId,

@@ -72,7 +72,7 @@ pub(crate) struct Target {
     pub(crate) class: StorageClass,
     /// Bodies up to this many bytes are stored inline.
     pub(crate) inline_max: usize,
-    /// The caller stores a single-block body together with its row.
+    /// Return a single-block body unsent, so that the caller can store the block together with the object row.
     pub(crate) defers_single_block: bool,
     /// Extra checksum to compute.
     pub(crate) algorithm: Option<ChecksumAlgorithm>,
@@ -127,7 +127,7 @@ impl StallGuard {
                 }
             };
             let began = Instant::now();
-            // Biased, so that data that has arrived is accepted however late.
+            // `biased` polls the body first, so data that has arrived is accepted even after the stall timeout.
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
                 () = contended => {
@@ -182,7 +182,7 @@ impl Sends<'_> {
 async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> DomainResult<T> {
     let mut work = pin!(work);
     loop {
-        // Biased: sends are few and each ends once, so they cannot starve `work`.
+        // Polling the sends first cannot starve `work`: there are few of them, and each completes only once.
         tokio::select! { biased;
             Some(sent) = sends.next() => sent?,
             out = &mut work => return Ok(out),
@@ -240,7 +240,7 @@ pub(crate) async fn receive(
             }
             let mut block = match buffer.take() {
                 Some(block) => block,
-                None => receiver.begin(checks.length.map(|l| l - (size - piece.len() as u64))).await?,
+                None => receiver.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?,
             };
             block.take(&mut piece);
             buffer = Some(block);
@@ -315,7 +315,7 @@ impl<'a> Receiver<'a> {
             let sent = &self.sends.sent;
             self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
         };
-        // References in flight are not renewed, and may be as old as their send.
+        // The renewal skips blocks in flight, so `since` must not advance past the start of the oldest send.
         let oldest = self.sends.oldest();
         let blocks = self.blocks.clone();
         let renewal = blocks.renew(self.target.referrer(), &stored, self.since);
@@ -328,7 +328,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Claims memory for the next block. `remaining`: bytes still to come, if known.
-    async fn begin(&mut self, remaining: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
+    async fn allocate_buffer(&mut self, remaining: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
         let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
@@ -373,7 +373,7 @@ impl<'a> Receiver<'a> {
             .get_or_insert_with(|| DigestTask::start(self.blocks, Digester::new(self.target.algorithm)));
         while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
-        // The cluster may have become encrypted since the block was begun. The commit replaces blocks that are stored plain.
+        // The cluster may have become encrypted since the block was begun. The commit encrypts any blocks stored in plaintext.
         let encrypts = self.blocks.encrypts(self.customer_key) && len <= MAX_PLAIN_BLOCK;
         let secret = encrypts.then(|| self.blocks.new_secret(self.entries.len(), self.customer_key));
         let encode = move || {

@@ -98,15 +98,15 @@ impl Blocks {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         let mut seen = HashSet::default();
         for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
-            let place = placement_hash_of_block(&entry.hash);
-            let partition = self.rows.store.partition_of(&place);
-            let (_, rows) = partitions.entry(partition).or_insert_with(|| (place, Vec::new()));
+            let placement = placement_hash_of_block(&entry.hash);
+            let partition = self.rows.store.partition_of(&placement);
+            let (_, rows) = partitions.entry(partition).or_insert_with(|| (placement, Vec::new()));
             rows.push(self.reference(referrer, entry.hash));
         }
         let mut calls = Vec::new();
-        for (place, rows) in partitions.into_values() {
+        for (placement, rows) in partitions.into_values() {
             for batch in rows.chunks(REFER_BATCH) {
-                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), purpose));
+                calls.push(self.rows.store.refer_blocks(placement, batch.to_vec(), purpose));
             }
         }
         let mut under_replicated: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
@@ -125,19 +125,19 @@ impl Blocks {
             return Ok(());
         }
         // Boxed, to keep the futures of all writes small.
-        Box::pin(self.while_renewing(referrer, referenced, self.transfer_all(referrer, under_replicated)))
+        Box::pin(self.while_renewing(referrer, referenced, self.re_replicate_blocks(referrer, under_replicated)))
             .await
     }
 
-    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
+    async fn re_replicate_blocks(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
         let mut transfers = stream::iter(blocks)
-            .map(|entry| self.transfer(referrer, entry))
+            .map(|entry| self.re_replicate_block(referrer, entry))
             .buffer_unordered(BLOCK_REWRITE_CONCURRENCY);
         while transfers.try_next().await?.is_some() {}
         Ok(())
     }
 
-    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> DomainResult<()> {
+    async fn re_replicate_block(&self, referrer: Referrer<'_>, entry: BlockEntry) -> DomainResult<()> {
         // One claim covers the block and its envelope, so that no transfer waits for memory while it holds some.
         let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
         let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
@@ -146,8 +146,8 @@ impl Blocks {
         self.put_block(referrer, entry.hash, hold(envelope, claim)).await
     }
 
-    /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or
-    /// `None` if the renewal should be retried soon. Fails if they are too old to continue.
+    /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or `None` if the renewal should be
+    /// retried soon. Fails if the references are so old that they risk garbage collection.
     pub(super) async fn renew(
         &self,
         referrer: Referrer<'_>,
@@ -156,13 +156,13 @@ impl Blocks {
     ) -> DomainResult<Option<DualInstant>> {
         let began = DualInstant::now(&self.rows.env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
-            Ok(under_replicated) => self.transfer_all(referrer, under_replicated).await,
+            Ok(under_replicated) => self.re_replicate_blocks(referrer, under_replicated).await,
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
             Err(error) => return Err(renewal_failed(&error.into())),
         };
         let age = since.age(&self.rows.env);
         match renewed {
-            // A renewal this late may meet nodes that have begun to delete the references.
+            // The renewal finished too late: nodes may already have begun to garbage-collect the references.
             Ok(()) if age > COMMIT_MAX_AGE => Err(stale_references_error()),
             Ok(()) => Ok(Some(began)),
             Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
@@ -209,8 +209,8 @@ impl Blocks {
             .collect();
         // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
-        let place = placement_hash_of(&version.0);
-        let write = |batch| self.rows.store.write_rows(place, WriteMode::Put, batch);
+        let placement = placement_hash_of(&version.0);
+        let write = |batch| self.rows.store.write_rows(placement, WriteMode::Put, batch);
         all(batches.into_iter().map(write).collect()).await?;
         Ok(())
     }
@@ -252,7 +252,7 @@ impl Blocks {
         Ok(lists.concat())
     }
 
-    /// Writes a version's references to stored blocks, and any manifest rows. One round trip, unless blocks must be put again.
+    /// Writes a version's references to stored blocks, and any manifest rows. One round trip, unless blocks need re-replication.
     pub(crate) async fn adopt(
         &self,
         referrer: Referrer<'_>,
@@ -281,7 +281,7 @@ impl Blocks {
         if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
     }
 
-    /// As [`Blocks::adopt`], for a version about to be committed instead of another one.
+    /// As [`Blocks::adopt`], for blocks that will be committed under a new version id. Fails if the new references are already stale.
     pub(crate) async fn readopt(
         &self,
         referrer: Referrer<'_>,

@@ -49,8 +49,8 @@ fn plan(pieces: &[Piece], can_share: impl Fn(&BlockEntry) -> bool) -> (Vec<Optio
 }
 
 impl Blocks {
-    /// As [`Blocks::adopt`], but rewrites plaintext blocks as encrypted ones if [`Blocks::must_encrypt`] requires it. Blocks with
-    /// a customer key keep that key.
+    /// References existing blocks like [`Blocks::adopt`], but rewrites plaintext blocks as encrypted ones if [`Blocks::must_encrypt`] requires it.
+    /// Blocks with a customer key keep that key.
     ///
     /// The destination gets no references to the plaintext blocks. It must not have any already, because they would never be
     /// deleted.
@@ -122,7 +122,7 @@ impl Blocks {
         self.store_encoded(to.referrer, encoded).await
     }
 
-    /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
+    /// Stores each piece as a new block. Meanwhile renews the references to the new blocks and to `shared`, all written after `since`.
     async fn rewrite_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
@@ -149,7 +149,7 @@ impl Blocks {
                 && self.can_rewrite(&window, calls.len(), piece)
             {
                 let position = blocks.len() + calls.len();
-                // The new block has no hash yet, so estimate from the old one's nodes.
+                // The new block has no hash yet, so estimate the round-trip time from the nodes that store the source block.
                 window.record_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
@@ -168,8 +168,8 @@ impl Blocks {
     /// Whether another rewrite may start. Also requires spare memory for those in flight, which may not have claimed theirs yet.
     fn can_rewrite(&self, window: &Transfer, in_flight: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
-        let all = (in_flight + 1) * bytes;
-        let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
+        let total_bytes = (in_flight + 1) * bytes;
+        let has_memory = self.memory.uploads.can_spare(total_bytes) && self.memory.downloads.can_spare(total_bytes);
         (in_flight < MIN_PUT_WINDOW || has_memory) && window.admits(in_flight, bytes)
     }
 

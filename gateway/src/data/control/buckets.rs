@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long bucket info waits for the K2V item count, which involves all nodes.
-const ITEMS_WAIT: Duration = Duration::from_secs(3);
+const K2V_COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn no_such_bucket(name: impl ToString) -> DomainError {
     DomainError::NoSuchBucket { name: name.to_string() }
@@ -272,11 +272,11 @@ impl Control {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
-        // Write the tombstone with a put, although all other bucket row writes are merges. Nodes can tell a put from a replicated
-        // copy, and require it as proof of the bucket's deletion before they delete objects that arrive late.
+        // Unlike other bucket row writes, the tombstone uses `WriteMode::Put`, which nodes can distinguish from replication traffic. They require a
+        // put as proof that the bucket was deleted before they discard objects that reach it afterwards.
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
-        let place = placement_hash_of(&control_partition_key(TableId::Bucket));
-        self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
+        let placement = placement_hash_of(&control_partition_key(TableId::Bucket));
+        self.rows.write_put(placement, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
         self.buckets.remove(&row.id);
         self.discard_settings(row.id).await;
         Ok(())
@@ -291,7 +291,7 @@ impl Control {
     pub async fn bucket_info(&self, id: BucketId) -> DomainResult<BucketInfo> {
         let row = self.bucket_row(id).await?;
         let items = async {
-            let items = tokio::time::timeout(ITEMS_WAIT, self.rows.store.k2v().totals(id)).await;
+            let items = tokio::time::timeout(K2V_COUNT_TIMEOUT, self.rows.store.k2v().totals(id)).await;
             Ok(items.ok().and_then(Result::ok))
         };
         let (keys, counters, items) = tokio::try_join!(self.list_keys(), self.counters(&row), items)?;

@@ -46,7 +46,7 @@ impl<K: Hash + Eq + Clone, V: Clone> TtlCache<K, V> {
         self.entries.lock().peek(key).map(|entry| entry.value.clone())
     }
 
-    /// Like `peek`, but only a value that `get` would return.
+    /// Like `peek`, but returns `None` for an expired entry.
     pub(crate) fn peek_valid<Q>(&self, now: Duration, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_age_and_are_never_replaced_by_older_ones() {
+    fn values_expire_and_are_never_replaced_by_older_ones() {
         let s = Duration::from_secs;
         let cache = TtlCache::new((10, s(30)));
         cache.put(s(10), "k", 1);

@@ -120,7 +120,7 @@ impl Settings {
     }
 }
 
-/// The record of a background job. An unreadable one counts as absent, so that it cannot block the work forever.
+/// Reads a background job's state from the settings row. Corrupt state is treated as absent, so that it cannot block the job forever.
 pub(crate) fn read_record<R: DeserializeOwned>(settings: &SettingsRow, number: u16) -> Option<R> {
     serde_json::from_slice(settings.document(number)?).ok()
 }

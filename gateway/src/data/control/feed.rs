@@ -13,9 +13,9 @@ use hayloft_common::schema::setting::number::FEED;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Deleting a bucket waits this long at most for its subscribers, and less if none of them makes progress for `STALL_TIME`.
-const DRAIN_TIME: Duration = Duration::from_secs(20);
-const STALL_TIME: Duration = Duration::from_secs(6);
+/// Deleting a bucket waits this long at most for its subscribers, and less if none of them makes progress for `STALL_TIMEOUT`.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(6);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Control {
@@ -30,12 +30,12 @@ impl Control {
         all(Shard::all(&row).map(|shard| self.rows.feed.open(shard)).collect()).await
     }
 
-    /// Gives the subscribers of a bucket that is about to be deleted a short time to finish, because clients usually empty a bucket
-    /// just before they delete it. A target that is down must not prevent the deletion. Returns whether there are any subscribers.
+    /// Gives the subscribers of a bucket that is about to be deleted a short time to finish, because clients usually empty a bucket just before they
+    /// delete it. A notification target that is down must not prevent the deletion. Returns whether there are any subscribers.
     pub(crate) async fn drain_feed(&self, bucket: &BucketRow) -> Result<bool, DomainError> {
-        // A damaged setting has no running subscribers.
+        // If the settings cannot be parsed, no delivery is running, so there is nothing to wait for.
         let subscribers = Self::subscribers_of(&self.read_settings(bucket.id).await?.row).unwrap_or_default();
-        if !timeout(DRAIN_TIME, self.await_delivery(bucket, &subscribers)).await.unwrap_or(Ok(false))? {
+        if !timeout(DRAIN_TIMEOUT, self.await_delivery(bucket, &subscribers)).await.unwrap_or(Ok(false))? {
             tracing::warn!(bucket = %bucket.id, "the bucket is being deleted with undelivered events, which are dropped");
         }
         Ok(!subscribers.is_empty())
@@ -53,7 +53,7 @@ impl Control {
             Ok::<_, DomainError>((feed.backlog(shard, cursor, 1).await?.events > 0).then_some(cursor))
         };
         let (mut last, mut last_progress) = (Vec::new(), Instant::now());
-        while last_progress.elapsed() < STALL_TIME {
+        while last_progress.elapsed() < STALL_TIMEOUT {
             let mut reads = Vec::new();
             for subscriber in subscribers {
                 reads.extend(Shard::all(bucket).map(|shard| lagging_cursor((shard, subscriber.name()))));

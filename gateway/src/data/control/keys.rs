@@ -1,10 +1,10 @@
 //! Access keys: their cache and admin operations.
 //!
-//! A cached row is used for at most `control_max_age`. Rows in use are refreshed every second in the background ([`super::refresh`]), so a
-//! revocation takes effect in about a second. A cache miss or a refusal costs a quorum read: one round trip.
+//! A cached row is used for at most `control_max_age`. Rows in use are refreshed every second in the background ([`super::refresh`]), so a revocation
+//! takes effect in about a second. A cache miss or a denied request costs a quorum read: one round trip.
 //!
-//! A change is a quorum read and a quorum write with higher stamps: two round trips. Concurrent changes of different fields, or of permissions
-//! on different buckets, all survive. For the same field, the last writer wins.
+//! A change is a quorum read and a quorum write with newer timestamps: two round trips. Concurrent changes of different fields, or of permissions on
+//! different buckets, all survive. For the same field, the last writer wins.
 
 use super::Control;
 use super::confirmations::Item;
@@ -20,7 +20,7 @@ impl Control {
         DomainError::NoSuchKeyId { id: id.to_string() }
     }
 
-    /// A live key that is neither expired nor paused, from the cache if possible; misses are never cached.
+    /// A live key that is neither expired nor paused by a security review, from the cache if possible; misses are never cached.
     pub async fn key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let cached = || self.keys.get(self.rows.env.now(), id).filter(|row| self.is_valid(row));
         if let Some(row) = cached() {

@@ -63,7 +63,7 @@ pub struct Control {
     job_setting_changed: Notify,
     subscribers_changed: Notify,
     last_targets: parking_lot::Mutex<Targets>,
-    /// Held while this gateway changes a target.
+    /// Held while this gateway changes a notification or replication target.
     target_changes: tokio::sync::Mutex<()>,
     review_state: confirmations::ReviewState,
 }
@@ -102,7 +102,7 @@ impl Control {
         control
     }
 
-    /// Sets a last-writer-wins register, with a stamp above that of its present value.
+    /// Sets a last-writer-wins register, with a timestamp newer than the current value's.
     fn overwrite<T>(&self, register: &mut Lww<T>, value: T) {
         *register = Lww::new(self.rows.clock.above(register.stamp), value);
     }

@@ -12,7 +12,7 @@ use hayloft_common::schema::{AliasRow, BucketRow, KeyId, Row as _, TableId, cont
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
-/// S3's rules for bucket names, as far as they keep DNS and other tools working.
+/// Enforces the S3 bucket naming rules that matter for compatibility with DNS and client tools.
 pub(crate) fn check_name(name: &str) -> DomainResult<()> {
     let invalid = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
     let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
@@ -88,10 +88,10 @@ impl Control {
             partition_key: control_partition_key(TableId::Alias),
             sort_key: name.as_bytes().to_vec(),
         };
-        let wanted = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
+        let expected_row = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
         let condition = |row: Option<&CasRow>| target_of(row) == from;
         let outcome =
-            self.rows.compare_and_set(read, wanted, condition, |stamp| vec![row_bytes(&row(stamp))]).await;
+            self.rows.compare_and_set(read, expected_row, condition, |stamp| vec![row_bytes(&row(stamp))]).await;
         self.names.remove(&name.to_owned());
         match outcome? {
             CasOutcome::Written => Ok(None),
@@ -100,9 +100,9 @@ impl Control {
     }
 
     /// Adds or removes a name in the bucket's row.
-    async fn record_alias(&self, bucket: BucketId, name: &str, on: bool) -> DomainResult<()> {
+    async fn record_alias(&self, bucket: BucketId, name: &str, is_present: bool) -> DomainResult<()> {
         let change =
-            |row: &mut BucketRow| self.overwrite(row.aliases.entry(name.to_owned()).or_default(), on);
+            |row: &mut BucketRow| self.overwrite(row.aliases.entry(name.to_owned()).or_default(), is_present);
         self.change_bucket(bucket, change).await.map(drop)
     }
 

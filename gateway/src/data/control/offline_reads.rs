@@ -30,14 +30,14 @@ impl Control {
         self.set_setting(bucket, OFFLINE_READS, on.then(|| b"{}".to_vec())).await
     }
 
-    /// Whether the cache says that the bucket of this global name has no offline reads. It calls no node.
+    /// Whether the cache shows that offline reads are disabled for the bucket with this global alias. Makes no RPC.
     pub fn is_known_without_offline_reads(&self, name: &str) -> bool {
         let now = self.rows.env.now();
         let settings = self.names.peek_valid(now, name).and_then(|id| self.settings.peek_valid(now, &id));
         settings.is_some_and(|settings| !settings.has_offline_reads())
     }
 
-    /// The setting of the bucket of this global name, from the cache if possible.
+    /// The offline reads setting of the bucket with this global alias, from the cache if possible.
     pub async fn offline_reads(&self, name: &str) -> DomainResult<OfflineReads> {
         let Some(id) = self.alias_target(name, false).await? else { return Ok(OfflineReads::UnknownName) };
         Ok(if self.settings(id).await?.has_offline_reads() { OfflineReads::On } else { OfflineReads::Off })

@@ -1,8 +1,7 @@
 //! Quotas: limits on a bucket's bytes and number of objects.
 //!
-//! Objects and K2V items count alike. Parts of unfinished uploads have a separate counter with the same byte limit. Parts stay in
-//! that counter for a few seconds after their upload completes; because it is separate, they are not added to the size of the
-//! finished object.
+//! Objects and K2V items count alike. Parts of unfinished uploads have a separate counter with the same byte limit. Parts stay in that counter for a
+//! few seconds after their upload completes, so a shared counter would briefly count the finished object twice.
 //!
 //! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last usage count and adds the writes
 //! that it has admitted since. After each count, it may admit an eighth (`HEADROOM_DIVISOR`) of the remaining quota. It counts
@@ -24,7 +23,7 @@ use hayloft_common::schema::{BucketRow, Quotas};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first pause between counts during concurrent writes; it doubles.
+/// The initial delay of the exponential backoff between usage counts for a write that does not fit yet.
 const RECOUNT_DELAY: Duration = Duration::from_millis(20);
 
 const COUNTER_NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];
@@ -36,8 +35,8 @@ fn limits_of(quotas: &Quotas) -> Limits {
 }
 
 impl Control {
-    /// Admits a write or refuses it with `QuotaExceeded`. `added` is its size if it replaces nothing, and `growth` computes its
-    /// net size. Keep the result until the write has ended. Needs no round trip without quotas, or far from the limit.
+    /// Admits a write or refuses it with `QuotaExceeded`. `added` is its size if it replaces nothing, and `growth` computes its net size. Hold the
+    /// returned reservation until the write has ended. Needs no round trip without quotas, or far from the limit.
     pub(crate) async fn admit<'a>(
         &self,
         bucket: &Bucket,
@@ -49,8 +48,8 @@ impl Control {
             return Ok(None);
         }
         let (usage, arrived) = (self.usages.of(bucket.id()), self.rows.env.now());
-        if let Some((admitted, is_due)) = usage.admit_within_headroom(arrived, &limits, added) {
-            if is_due {
+        if let Some((admitted, is_recount_due)) = usage.admit_within_headroom(arrived, &limits, added) {
+            if is_recount_due {
                 self.count_in_background(&usage, &bucket.row);
             }
             return Ok(Some(admitted));

@@ -24,14 +24,14 @@ impl Control {
 
     async fn refresh(&self) {
         let now = self.rows.env.now();
-        let due = (CONTROL_REFRESH / 2, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
+        let min_age = CONTROL_REFRESH / 2;
         // Errors are ignored: an entry that cannot be read stays cached until it expires. Each read evicts its entry if the record
         // was deleted.
-        let keys = self.keys.to_refresh(now, due.0, due.1, due.2);
+        let keys = self.keys.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         join_all(keys.iter().map(|id| self.key_info(id))).await;
-        let names = self.names.to_refresh(now, due.0, due.1, due.2);
+        let names = self.names.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         join_all(names.iter().map(|name| self.read_alias(name))).await;
-        let buckets = self.buckets.to_refresh(now, due.0, due.1, due.2);
+        let buckets = self.buckets.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         join_all(buckets.iter().map(|id| self.bucket_row(*id))).await;
     }
 }

@@ -26,7 +26,7 @@ impl Control {
         self.rows.store.trust()?.review()
     }
 
-    /// Completes when a review begins after this call, even if it is first polled later.
+    /// Completes when a review begins after this call, even if the future is first polled later.
     pub(crate) fn next_review(&self) -> impl Future<Output = ()> + Send {
         let cached = self.review();
         async move {
@@ -91,7 +91,7 @@ impl Control {
         Ok(Box::pin(self.open_review()).await?.is_some_and(|(_, confirmed)| !confirmed.covers(&item)))
     }
 
-    /// Whether a client's request that depends on an item is refused. The item is built only if clients are paused.
+    /// Whether client requests that depend on `item` must be refused until it is confirmed. Calls `item` only if the review pauses clients.
     pub(crate) async fn is_paused_for_clients(
         &self,
         item: impl FnOnce() -> Item + Send,
@@ -101,7 +101,7 @@ impl Control {
 
     /// Confirms these items of `review`. `None` confirms everything and ends the review.
     ///
-    /// Concurrent confirmations through two gateways can overwrite each other. The lost items are then listed again.
+    /// Concurrent confirmations through two gateways can overwrite each other. The lost items then appear as unconfirmed again.
     pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
         let _guard = self.review_state.changes.lock().await;
         let Some((current, stored)) = self.open_review().await? else { return Ok(()) };

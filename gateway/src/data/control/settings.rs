@@ -1,6 +1,6 @@
 //! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
-//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum.
+//! Settings are read and cached together with the bucket's row. API calls that return a setting bypass the cache and read from a quorum.
 //!
 //! Writes from every API are validated here. A value is rejected if a cluster member's release is too old to support it. It is
 //! also rejected if it names a target that the bucket may not use, or selects the coded storage class while erasure coding is off.
@@ -69,17 +69,17 @@ impl Control {
         Ok(self.rows.store.require(capability)?)
     }
 
-    /// Fails if [`Control::set_setting`] would refuse this value because of old members. One round trip.
+    /// Fails if [`Control::set_setting`] would refuse this value because a cluster member runs too old a release. One round trip.
     pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let stored = self.read_settings(bucket).await?;
-        self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
+        self.check_capability(&stored.row, S::NUMBER, value.requirement())
     }
 
     /// Checks that all cluster members support the capability that a new value needs. The check is waived if the stored value
     /// needs the same capability, because older gateways already cannot use that value. An operator can therefore remove a
     /// migration origin while an older gateway is connected.
-    fn require_to_replace(
+    fn check_capability(
         &self,
         stored: &SettingsRow,
         number: u16,
@@ -111,7 +111,7 @@ impl Control {
         let document = document.filter(|json| !is_empty_notification(number, json));
         let current = self.read_settings(bucket).await?;
         let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
-        self.require_to_replace(&current.row, number, needed)?;
+        self.check_capability(&current.row, number, needed)?;
         let mut settings = current.row.clone();
         let document = document.map(Into::into);
         let register = settings.documents.entry(number).or_default();
@@ -159,7 +159,7 @@ impl Control {
         self.set_setting(bucket, number, Some(json)).await
     }
 
-    /// Completes when this gateway next writes a setting that starts a job, even if it is first polled later.
+    /// Completes when this gateway next writes a setting that starts a job, even if the future is first polled later.
     pub fn job_setting_changed(&self) -> impl Future<Output = ()> + Send {
         self.job_setting_changed.notified()
     }

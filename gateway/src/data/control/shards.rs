@@ -7,10 +7,10 @@ use hayloft_common::layout::Layout;
 use hayloft_common::limits::MAX_INDEX_SHARDS;
 use hayloft_common::schema::index_partition_key;
 
-/// The most shards that a bucket gets by default. Every listing and every feed subscriber pays for each shard, even in an empty bucket.
+/// The most shards that a bucket gets by default. Every listing and every feed subscriber must query each shard, even in an empty bucket.
 const MAX_DEFAULT_SHARDS: u16 = 16;
 /// The number of shard placements evaluated when choosing a bucket id. Each costs one short hash.
-const PLACEMENTS: u16 = 16_384;
+const MAX_TRIAL_PLACEMENTS: u16 = 16_384;
 /// Keeps the precision of a node's load in integer division.
 const LOAD_SCALE: u64 = 1 << 24;
 
@@ -25,8 +25,8 @@ pub(super) fn check_count(shards: u16) -> DomainResult<()> {
     Err(DomainError::InvalidArgument { reason })
 }
 
-/// The default number of shards. It is 1 where every node holds everything, and otherwise gives each node several, so that one
-/// extra shard on a node causes little imbalance.
+/// The default number of shards. It is 1 if every node stores all partitions. Otherwise each node gets several shards, so that one extra shard on a
+/// node causes little imbalance.
 pub(super) fn default_count(layout: &Layout) -> u16 {
     match layout.nodes.len().div_ceil(layout.parameters.replication_factor.max(1)) {
         0 | 1 => 1,
@@ -40,7 +40,7 @@ pub(super) fn default_count(layout: &Layout) -> u16 {
 /// Shards are placed by hash. With an arbitrary id, the busiest of 12 nodes typically gets 7 of 16 shards instead of 4.
 pub(super) fn balanced_id(layout: &Layout, shards: u16, random: BucketId) -> BucketId {
     let partitions_held = count_copies(layout, 0..layout.assignment.len());
-    let candidates = (0..PLACEMENTS / shards.max(1)).map(|number| {
+    let candidates = (0..MAX_TRIAL_PLACEMENTS / shards.max(1)).map(|number| {
         let mut id = random;
         id.0[14..].copy_from_slice(&number.to_be_bytes());
         id

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The progress of converting a bucket's existing versions to the coded class, and the lease of the gateway that does it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassConversion {
-    /// [`DefaultClass::convert_until_ms`]. It identifies the request that this record belongs to.
+    /// The conversion's cutoff time ([`DefaultClass::convert_until_ms`]), which also identifies the conversion request.
     pub until_ms: u64,
     /// A random number that identifies the worker, or `None` before the conversion starts.
     pub(crate) holder: Option<u64>,

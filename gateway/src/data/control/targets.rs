@@ -9,7 +9,7 @@ use hayloft_common::schema::setting::number::TARGETS;
 use hayloft_common::schema::setting::{Target, Targets};
 use std::time::Duration;
 
-/// How long after a write a concurrent write of another gateway may still replace it.
+/// The delay before a change is read back, to detect whether another gateway has overwritten it concurrently.
 const READ_BACK_DELAY: Duration = Duration::from_millis(250);
 const MAX_ATTEMPTS: usize = 10;
 
@@ -31,7 +31,7 @@ impl Control {
     /// The targets that may be used now. After a gateway's removal, targets are paused until the operator reviews them.
     pub async fn active_targets(&self) -> Result<Targets, DomainError> {
         let targets = self.targets().await?;
-        self.open_review().await?;
+        self.open_review().await?; // Refreshes the cached confirmations that `without_paused` uses.
         Ok(self.without_paused(targets))
     }
 

@@ -51,7 +51,7 @@ impl Control {
         Ok(row)
     }
 
-    /// Looks up a token by its text. `None` if it is invalid or expired.
+    /// Looks up a token by its bearer string (`id.secret`). `None` if it is invalid or expired.
     pub async fn find_admin_token(&self, text: &str) -> DomainResult<Option<Arc<AdminTokenRow>>> {
         let Some((id, secret)) = text.split_once('.').filter(|(id, _)| id.len() == 24) else {
             return Ok(None);
@@ -62,7 +62,7 @@ impl Control {
         Ok(row.filter(|row| row.secret == Hash::of(secret.as_bytes()) && !row.is_expired(now_ms)))
     }
 
-    /// Creates a token. Returns it with its text, which cannot be recovered later.
+    /// Creates a token. Returns it with its bearer string, which cannot be recovered later.
     pub async fn create_admin_token(&self, new: TokenChange) -> DomainResult<(AdminTokenRow, String)> {
         self.require(Capability::AdminTokens)?;
         let (id, secret) =
@@ -116,7 +116,7 @@ impl Control {
     /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
     pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> DomainResult<()> {
         self.require(Capability::AdminTokens)?;
-        // Stamped with the session's end, so that merging keeps the latest end whatever the order of the writes.
+        // The session's expiry is the last-writer-wins timestamp, so the latest expiry wins regardless of write order.
         let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
         let row = AdminTokenRow {
             id: sign_out_id(user, nonce),

@@ -36,7 +36,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A bucket for the cluster's own items. It has no row and no name, so clients cannot reach it.
+    /// A bucket for the cluster's internal K2V items. It has no row and no name, so clients cannot reach it.
     pub(crate) fn system(id: BucketId) -> Self {
         Self { name: String::new(), row: empty_row(id) }
     }

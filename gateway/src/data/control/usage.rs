@@ -118,7 +118,7 @@ impl Usage {
         }
     }
 
-    /// Fetches a count from the nodes, unless one began after `arrived`.
+    /// Fetches the usage from the nodes, unless the last count began after `arrived`, the request's arrival time.
     pub(super) async fn count(
         &self,
         _guard: OwnedMutexGuard<()>,
@@ -127,7 +127,7 @@ impl Usage {
         arrived: Duration,
     ) -> DomainResult<()> {
         let began = env.now();
-        let ended = {
+        let completed_writes = {
             let state = self.state.lock();
             if state.counted.is_some_and(|(began, _)| began > arrived) {
                 return Ok(());
@@ -137,7 +137,7 @@ impl Usage {
         let counted = count(store, row).await?;
         let mut state = self.state.lock();
         state.counted = Some((began, counted));
-        state.admitted_since_count = minus(state.admitted_since_count, ended);
+        state.admitted_since_count = minus(state.admitted_since_count, completed_writes);
         Ok(())
     }
 }
@@ -167,7 +167,7 @@ async fn count(store: &dyn Store, row: &BucketRow) -> DomainResult<UsageCounts> 
     Ok([sum(objects.objects, items.entries), sum(objects.bytes, items.bytes), sum(objects.part_bytes, 0)])
 }
 
-/// An LRU cache of the usage of written buckets with quotas. A miss costs a count.
+/// An LRU cache of usage estimates for buckets with quotas. After a miss, the usage must be fetched from the nodes.
 pub(super) struct Usages(Mutex<LruCache<BucketId, Arc<Usage>>>);
 
 impl Usages {

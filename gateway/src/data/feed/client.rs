@@ -39,7 +39,7 @@ pub struct Feed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TrimInputs {
     pub(super) newest: u64,
-    /// The date up to which all subscribers have read.
+    /// The timestamp up to which all subscribers have read.
     pub(super) read: u64,
     pub(super) retention: Retention,
 }
@@ -74,12 +74,12 @@ impl Feed {
         Self { env, store, planted, dates, trimmed, fence_delay, holder: OnceLock::new() }
     }
 
-    /// For tests: a shorter delay makes late events common.
+    /// For tests: a shorter delay makes more events arrive behind the fence.
     pub fn set_fence_delay(&self, delay: Duration) {
         *self.fence_delay.lock() = delay;
     }
 
-    /// Opens the feed if it is closed. Every write that begins after this returns has an event after the cursor. Two round trips.
+    /// Opens the feed if it is closed. Every write that begins after this returns has an event after the returned cursor. Two round trips.
     pub async fn open(&self, shard: Shard) -> Result<Cursor, DomainError> {
         self.open_above(shard, Watermarks::default()).await
     }
@@ -91,7 +91,7 @@ impl Feed {
             self.store.require(Capability::ChangeFeed)?;
         }
         let (marks, newest) = current?;
-        // Write the watermarks even if the feed appears open, because it may be open on only a minority of replicas.
+        // An odd generation means open. Write it even if the feed appears open, because it may be open on only a minority of replicas.
         let raised = Watermarks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;
         Ok(Cursor { generation: raised.generation, date: raised.fence })
@@ -114,7 +114,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Sends a request about a lease to the storage node that keeps it. Jobs use `jobs::lease`.
+    /// Sends a lease request to the storage node that manages the lease. Background jobs call this through `jobs::lease`.
     pub(crate) async fn use_lease(
         &self,
         shard: Shard,

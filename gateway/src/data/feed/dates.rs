@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 /// How long a gateway postdates its events after one arrived late.
-const LEAD_TIME: Duration = Duration::from_mins(1);
+const POSTDATE_PERIOD: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct TimestampAllocator {
     /// The highest date that was issued, or reported as a fence.
     last: u64,
-    /// Microseconds by which dates are ahead of the clock, until `lead_until` by the monotonic clock.
+    /// Microseconds added to the wall clock when issuing dates. Applies until the monotonic time `lead_until`.
     lead: u64,
     lead_until: Duration,
 }
@@ -32,7 +32,7 @@ impl TimestampAllocator {
     /// this gateway's clock.
     pub(super) fn postdate_by(&mut self, margin: Duration, fence: u64, wall_micros: u64, now: Duration) {
         self.lead = fence.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
-        self.lead_until = now + LEAD_TIME;
+        self.lead_until = now + POSTDATE_PERIOD;
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     fn late_writer_postdates_events_temporarily() {
         let mut dates = TimestampAllocator::default();
         dates.postdate_by(Duration::from_micros(30), 1000, 400, Duration::ZERO);
-        assert_eq!(dates.issue(1, 500, LEAD_TIME / 2), 1130);
-        assert_eq!(dates.issue(1, 5000, LEAD_TIME), 5000);
+        assert_eq!(dates.issue(1, 500, POSTDATE_PERIOD / 2), 1130);
+        assert_eq!(dates.issue(1, 5000, POSTDATE_PERIOD), 5000);
     }
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// reported as having an unknown outcome.
 const MAX_SEPARATE_SENDS: u32 = 8;
 /// The minimum by which a gateway postdates events after one arrived late. It exceeds the step by which readers advance the fence.
-const MIN_LEAD: Duration = Duration::from_millis(500);
+const MIN_POSTDATE_MARGIN: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
     static CAUSE: Cause;
@@ -118,7 +118,7 @@ impl Outbox {
         self.attempt_stamped(id, changes.into_iter().map(|change| (id, change)).collect())
     }
 
-    /// As [`Outbox::attempt`], for rows that have stamps of their own.
+    /// As [`Outbox::attempt`], but each row has its own stamp.
     pub(crate) fn attempt_stamped(&mut self, id: Stamp, changes: Vec<(Stamp, Change)>) -> Vec<RowBytes> {
         let has_events = !changes.is_empty() && self.feed.dates.lock().contains_key(&self.shard);
         let (date, events) =
@@ -171,8 +171,8 @@ impl Outbox {
         }
     }
 
-    /// Ends a write of which attempt `id` took effect. `receipt` comes from the last round that a write quorum stored, with the id of that
-    /// round's attempt. The write may be acknowledged only if this succeeds.
+    /// Ends a write whose attempt `id` took effect. `receipt` holds the id of the last attempt that a write quorum stored, and the feed watermarks
+    /// that the quorum returned. The write may be acknowledged only if this succeeds.
     pub(crate) async fn commit(
         &mut self,
         id: Stamp,
@@ -193,7 +193,7 @@ impl Outbox {
                 feed.record_late_event(
                     self.shard,
                     receipt,
-                    MIN_LEAD + feed.env.now().saturating_sub(attempt.sent_at),
+                    MIN_POSTDATE_MARGIN + feed.env.now().saturating_sub(attempt.sent_at),
                 );
             }
         }
@@ -239,7 +239,7 @@ impl Outbox {
             feed.record_late_event(
                 shard,
                 &receipt,
-                (MIN_LEAD + feed.env.now().saturating_sub(began)) * round,
+                (MIN_POSTDATE_MARGIN + feed.env.now().saturating_sub(began)) * round,
             );
         }
         Err(DomainError::unavailable("readers of the change feed kept overtaking it"))

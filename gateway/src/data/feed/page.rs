@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merged {
     pub(super) events: Vec<Event>,
-    /// `events` is complete up to this date.
+    /// `events` is complete up to this event timestamp ("date").
     pub(super) end: u64,
     /// The next event is undecided: its writer may yet withdraw it.
     pub(super) is_blocked: bool,
-    /// The object keys of events stored on only a minority of nodes, each with one such node. The write itself may exist only there too.
+    /// The object keys of events stored on only a minority of nodes, each with one such node. The object row may need read repair from that node.
     pub(super) minority: Vec<(String, NodeId)>,
 }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 const PAGE_EVENTS: u32 = 1000;
 /// The page size while an undecided event blocks the reader, which then asks for the same events again and again.
 const BLOCKED_PAGE_EVENTS: u32 = 16;
-/// The minimum time between two reads, unless there is a backlog. Each read that raises the fence costs a sync.
+/// The minimum time between two reads, unless there is a backlog. Each read that raises the fence costs a disk sync.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
 const MAX_RECENT_CHANGES: usize = 256;
-/// An idle reader reads after this many waits without a change, to notice a feed that was closed.
+/// After this many watch timeouts without a change, the reader reads anyway, to detect a closed feed.
 const MAX_IDLE_WAITS: usize = 2;
 
 /// Events between these dates may be missing.
@@ -91,7 +91,7 @@ impl Backoff {
     fn record(&mut self, now: Duration, stamp: Stamp, key: &str) {
         let change = (stamp, Hash::of(key.as_bytes()));
         let repeats = self.recent.iter().filter(|seen| **seen == change).count();
-        // One repetition is normal: it follows any late event.
+        // One duplicate is normal, because a writer resends any event that arrived behind the fence.
         if repeats > 1 {
             let doubled = 2 * self.extra(now);
             (self.extra, self.until) = (doubled.clamp(MIN_BACKOFF, MAX_BACKOFF), now + BACKOFF_LIFETIME);
@@ -179,7 +179,7 @@ impl Reader {
     fn request(&self, now: Duration) -> ReadEvents {
         let delay = *self.feed.fence_delay.lock() + self.backoff.extra(now);
         let fence = self.marks.fence.max(self.observed.as_of(now, delay));
-        // Advance the `resolved` watermark only when blocked, because a slow writer can then no longer report its write as rejected.
+        // Events up to the `resolved` watermark can no longer be withdrawn, which hurts slow writers, so advance it only when blocked.
         let overdue = if self.is_blocked { self.observed.as_of(now, RESOLVE_DELAY) } else { 0 };
         let raise = Watermarks { fence, resolved: self.marks.resolved.max(overdue), ..Watermarks::default() };
         let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
@@ -238,11 +238,11 @@ impl Reader {
     /// Copies an object's row from `node` to a write quorum, so that a subscriber that reads the key sees the write behind the event.
     async fn repair_row(&self, key: &str, node: NodeId) -> Result<(), DomainError> {
         let (store, read) = (&self.feed.store, read_object(self.shard, key));
-        let (place, began) = (placement_hash_of(&read.partition_key), self.feed.env.now());
+        let (placement, began) = (placement_hash_of(&read.partition_key), self.feed.env.now());
         let row = store.feeds().read_row_at(node, &read).await;
         if let Some(bytes) = row.filter(|_| self.feed.env.now().saturating_sub(began) < REPAIR_MAX_AGE) {
             store
-                .write_rows(place, WriteMode::Merge, vec![RowBytes { table: TableId::Object, bytes }])
+                .write_rows(placement, WriteMode::Merge, vec![RowBytes { table: TableId::Object, bytes }])
                 .await?;
         }
         Ok(())

@@ -31,7 +31,8 @@ impl Feed {
         Ok(Backlog { events: count, oldest_ms: oldest.map(|date| date / 1000), is_lost })
     }
 
-    /// Deletes the events that `retention` does not keep. Closes a feed without subscribers that no listener reads any more.
+    /// Deletes the events that `retention` does not keep. Closes the feed if it has no subscribers and an event has stayed unread for longer than
+    /// `keep_read`.
     pub async fn trim(
         &self,
         shard: Shard,
@@ -55,15 +56,15 @@ impl Feed {
         }
         // Capped at the wall clock, so that one event dated in the future does not make all others look old.
         let now_micros = newest.min(self.env.clock.wall_micros());
-        let before =
+        let cutoff =
             |age: Duration| now_micros.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         if subscribers.is_empty()
-            && self.count(shard, read, before(retention.keep_read), 0).await?.oldest.is_some()
+            && self.count(shard, read, cutoff(retention.keep_read), 0).await?.oldest.is_some()
         {
             self.drop_until(shard, Watermarks { generation: marks.generation + 1, ..marks }, newest).await?;
             return Ok(Trimmed::Closed);
         }
-        let horizon = read.min(before(retention.keep_read)).max(before(retention.keep_unread));
+        let horizon = read.min(cutoff(retention.keep_read)).max(cutoff(retention.keep_unread));
         // Trim up to the date of an actual event, so that no reader reports a gap that contained no events.
         let too_old = self.count(shard, 0, horizon, 0).await?.next;
         let too_many = self.count(shard, horizon, newest, retention.max_events).await?.next;
@@ -90,7 +91,8 @@ impl Feed {
         .await
     }
 
-    /// Writes `marks`, then deletes events up to `date`. The `trimmed` watermark is stored first, so that every reader reports the gap.
+    /// Writes the watermarks, then deletes events up to the timestamp `date`. The `trimmed` watermark is stored first, so that every reader reports
+    /// the gap.
     async fn drop_until(&self, shard: Shard, marks: Watermarks, date: u64) -> Result<(), DomainError> {
         let date = date.max(marks.trimmed);
         let trimmed = if self.planted.has(PlantedBug::DropBeforeTrimmed) { 0 } else { date };
@@ -100,7 +102,7 @@ impl Feed {
         self.raise(shard, Watermarks { dropped: date, ..marks }).await.map(drop)
     }
 
-    /// Counts up to `limit` events from `until` downwards. Uses the highest count in a read quorum.
+    /// Counts up to `limit` events with timestamps between `after` and `until`, newest first. Uses the highest count in a read quorum.
     async fn count(
         &self,
         shard: Shard,

@@ -83,17 +83,17 @@ impl Items {
         self.check_count(searches.len())?;
         searches.iter().try_for_each(K2vSearch::check)?;
         let mut pages: Vec<RangePage> = vec![RangePage::default(); searches.len()];
-        let used = AtomicUsize::new(0);
+        let response_bytes = AtomicUsize::new(0);
         let (singles, ranges): (Vec<usize>, Vec<usize>) =
             (0..searches.len()).partition(|index| searches[*index].single_item);
-        self.read_singles(bucket, searches, &singles, &used, &mut pages).await?;
+        self.read_singles(bucket, searches, &singles, &response_bytes, &mut pages).await?;
         let reads: Vec<_> =
-            ranges.into_iter().map(|index| self.search(bucket, &searches[index], index, &used)).collect();
+            ranges.into_iter().map(|index| self.search(bucket, &searches[index], index, &response_bytes)).collect();
         let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
         for (index, page) in read {
             pages[index] = page;
         }
-        let cost = used.into_inner();
+        let cost = response_bytes.into_inner();
         self.claim_response(pages, cost).await
     }
 
@@ -103,7 +103,7 @@ impl Items {
         bucket: &Bucket,
         searches: &[K2vSearch],
         singles: &[usize],
-        used: &AtomicUsize,
+        response_bytes: &AtomicUsize,
         pages: &mut [RangePage],
     ) -> ItemResult<()> {
         let mut by_key: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -117,7 +117,7 @@ impl Items {
         let reads: Vec<_> = groups
             .into_iter()
             .map(|(partition_key, group)| async move {
-                if used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE {
+                if response_bytes.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE {
                     return Ok::<_, ItemError>((group, None));
                 }
                 let keys: Vec<String> =
@@ -126,7 +126,7 @@ impl Items {
                 let found = self.store().read(bucket.id(), partition_key, &keys, monotonic).await?;
                 let found: Vec<(String, Option<Item>)> = keys.into_iter().zip(found).collect();
                 let cost = found.iter().filter_map(|(key, item)| Some(cost(key, item.as_ref()?))).sum();
-                used.fetch_add(cost, Ordering::Relaxed);
+                response_bytes.fetch_add(cost, Ordering::Relaxed);
                 Ok((group, Some(found)))
             })
             .collect();
@@ -151,14 +151,14 @@ impl Items {
         bucket: &Bucket,
         search: &K2vSearch,
         index: usize,
-        used: &AtomicUsize,
+        response_bytes: &AtomicUsize,
     ) -> ItemResult<(usize, RangePage)> {
         let (prefix, start, end) = (search.prefix.as_deref(), search.start.as_deref(), search.end.as_deref());
         // The range is empty if `end` is on the wrong side of `start`.
         let Ok(range) = KeyRange::new(prefix, start, end, search.reverse) else {
             return Ok((index, RangePage::default()));
         };
-        let full = used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
+        let full = response_bytes.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
         if full && !search.reverse {
             return Ok((index, RangePage { items: Vec::new(), next: Some(search.start_key()) }));
         }
@@ -173,7 +173,7 @@ impl Items {
         };
         let monotonic = bucket.row.monotonic_reads.value;
         let page = self.store().range(bucket.id(), &query, monotonic).await?;
-        used.fetch_add(cost_of(&page.items), Ordering::Relaxed);
+        response_bytes.fetch_add(cost_of(&page.items), Ordering::Relaxed);
         Ok((index, page))
     }
 

@@ -34,7 +34,7 @@ fn usage_delta(mut item: Item, inserts: &[&Insert]) -> UsageCounts {
 type ItemWrites<'a> = ((&'a str, &'a str), Vec<&'a Insert>);
 
 impl Items {
-    /// See [`Control::admit`](crate::data::control::Control::admit).
+    /// Checks the inserts against the bucket quota. See [`Control::admit`](crate::data::control::Control::admit).
     pub(super) async fn admit(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Option<Admitted>> {
         let values = inserts.iter().filter_map(|insert| insert.value.as_ref());
         let max_growth = values.fold([0; 3], |sum, value| plus(sum, [1, value.len() as i64, 0]));
@@ -91,10 +91,10 @@ mod tests {
         };
         let mut item = Item::new();
         assert!(item.insert(WriterId(7), 5, &Context::new(), Some(Bytes::from_static(b"12345"))));
-        let (blind, seen) = (Context::new(), item.context());
-        assert_eq!(usage_delta(Item::new(), &[&write(&blind, b"123")]), [1, 3, 0]);
-        assert_eq!(usage_delta(item.clone(), &[&write(&blind, b"123")]), [0, 3, 0]);
-        assert_eq!(usage_delta(item.clone(), &[&write(&blind, b"12345")]), [0, 0, 0]);
+        let (empty_context, seen) = (Context::new(), item.context());
+        assert_eq!(usage_delta(Item::new(), &[&write(&empty_context, b"123")]), [1, 3, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&empty_context, b"123")]), [0, 3, 0]);
+        assert_eq!(usage_delta(item.clone(), &[&write(&empty_context, b"12345")]), [0, 0, 0]);
         assert_eq!(usage_delta(item.clone(), &[&write(&seen, b"123")]), [0, -2, 0]);
         assert_eq!(usage_delta(item.clone(), &[&write(&seen, b"")]), [-1, -5, 0]);
         assert_eq!(usage_delta(item, &[&write(&seen, b"123"), &write(&seen, b"4567")]), [0, 2, 0]);

@@ -1,8 +1,7 @@
 //! Long polling for changes of an item, or of a range of a partition key.
 //!
-//! A waiting poll does not count towards the request limit. It uses a separate memory budget, which admits at most `max_polls` polls, whatever the
-//! size of their markers. Responses reserve memory as usual, so if one change wakes many polls, later responses wait until earlier ones have been
-//! sent.
+//! A waiting poll does not count towards the request limit. Its keys and seen marker are charged to a separate memory budget, which admits at most
+//! `max_polls` polls. Responses reserve memory as usual, so if one change wakes many polls, later responses wait until earlier ones have been sent.
 
 use super::Items;
 use super::batch::check_bounds;
@@ -46,7 +45,7 @@ impl Items {
         self.polls.waiting()
     }
 
-    fn begin_poll(&self, bytes: usize) -> ItemResult<Claim> {
+    fn claim_poll_memory(&self, bytes: usize) -> ItemResult<Claim> {
         Ok(self.polls.memory.try_claim(bytes).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })?)
     }
 
@@ -61,7 +60,7 @@ impl Items {
         timeout: Duration,
     ) -> ItemResult<Option<Claimed<Item>>> {
         check_keys(partition_key, sort_key)?;
-        let waiting = self.begin_poll(partition_key.len() + sort_key.len() + 32 * seen.len())?;
+        let waiting = self.claim_poll_memory(partition_key.len() + sort_key.len() + 32 * seen.len())?;
         let monotonic = bucket.row.monotonic_reads.value;
         let keys = [sort_key.to_owned()];
         // Each poll starts with its own read, so that it sees all writes acknowledged earlier.
@@ -69,8 +68,8 @@ impl Items {
         let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
         let polled = match newer {
             Ok(Some(item)) => Some(item),
-            // Too few nodes responded, but they may recover before the timeout. Use a poll of its own, which retries the read,
-            // instead of joining a shared watch.
+            // Too few nodes responded, but they may recover before the timeout. Use a dedicated poll, which retries the read, instead of joining a
+            // shared watch.
             Err(K2vError::Unavailable(_)) => {
                 let _poll_guard = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
@@ -109,7 +108,7 @@ impl Items {
         let marker = poll.marker.as_deref().map(Marker::from_text).transpose()?;
         // Reserve memory for the decoded marker too, because a short marker can be large once decoded.
         let text = poll.marker.as_ref().map_or(0, String::len);
-        let waiting = self.begin_poll(text + marker.as_ref().map_or(0, Marker::weight))?;
+        let waiting = self.claim_poll_memory(text + marker.as_ref().map_or(0, Marker::weight))?;
         let polled = self.range_changes(bucket, poll, range, marker, timeout).await?;
         drop(waiting);
         let Some(RangeChanges { marker, items }) = polled else { return Ok(None) };

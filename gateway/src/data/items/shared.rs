@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one wait lasts. It is restarted if polls remain.
+/// The timeout of a shared watch at the storage nodes. The watch is restarted if polls are still waiting.
 pub(crate) const SHARED_WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The key that coalesces item polls.

@@ -35,7 +35,7 @@ impl Items {
         self.claim_response(item, cost).await
     }
 
-    /// Writes a value that supersedes what `seen` covers. `value`: `None` deletes. One round trip.
+    /// Writes a value that supersedes the values in the causal context `seen`. A `None` value deletes them. One round trip.
     #[tracing::instrument(level = "debug", skip_all)]
     pub async fn insert(
         &self,

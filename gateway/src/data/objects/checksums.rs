@@ -56,7 +56,7 @@ pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     Some(Checksum { algorithm, kind, value })
 }
 
-/// The CRC of all bytes of an object, if it follows from those of its parts.
+/// Combines the parts' CRCs into the full-object CRC. `None` if a part has no checksum or the algorithm is not a CRC.
 pub(super) fn combine_parts(algorithm: ChecksumAlgorithm, parts: &[PartEntry]) -> Option<Vec<u8>> {
     let sums = parts.iter().map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size)));
     combine(algorithm, &sums.collect::<Option<Vec<_>>>()?)

@@ -3,11 +3,11 @@
 //!
 //! A conditional PUT commits as follows:
 //!
-//! 1. `put_as` starts a `ConditionalWrite` while the body arrives. The prepare obtains promises for a ballot from a
-//!    quorum and reads the current row, on which the client's condition is checked.
+//! 1. `put_as` starts a `ConditionalWrite` while the body arrives. The Paxos prepare phase obtains promises for a ballot from a quorum and reads the
+//!    current row, on which the client's condition is checked.
 //! 2. `commit_if` runs the write with the plan `CommitVersion`. For each attempt, the plan makes sure that the version
 //!    id is usable, and builds the object's row and its companion rows with the ballot as their stamp.
-//! 3. The accept sends these rows. Each node stores them in one transaction, unless it has promised a higher ballot or
+//! 3. The accept phase sends these rows. Each node stores them in one transaction, unless it has promised a higher ballot or
 //!    holds a row newer than the one that was checked. The PUT is committed once a quorum has stored them.
 //! 4. If the accept is refused, the driver prepares again and finds out whether the attempt took effect regardless,
 //!    because another writer built on it. If not, it checks the condition on the new row, and retries or fails.
@@ -125,7 +125,7 @@ impl Prepared<'_> {
         rows
     }
 
-    /// Whether `stored` has the same content. With a customer key, each request conceals the ETag under a salt of its own.
+    /// Whether `stored` has the same content. With a customer key, each request masks the ETag with a different salt.
     fn has_content_of(&self, stored: &ObjectVersion) -> bool {
         let stored_key =
             self.customer_key.as_ref().zip(stored.detail.as_ref()).and_then(|(request_key, detail)| {
@@ -228,8 +228,8 @@ impl Objects {
         (Prepared { bucket, key, owner, version, referenced, versioning, guard, customer_key, kind }, unsent)
     }
 
-    /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
-    /// false if nothing was written; the caller then stores the block and the row separately, above `floor`.
+    /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns false if nothing was written;
+    /// the caller then stores the block and the row separately, with a stamp above `floor`.
     async fn commit_on_single_node(
         &self,
         prepared: &Prepared<'_>,
@@ -293,9 +293,9 @@ impl Objects {
         Ok(())
     }
 
-    /// Commits with a plain write. If that is refused as outdated and no node stored it, it is retried with a higher
-    /// stamp. If some node may have stored it, it continues as a conditional write, so that it is not applied twice.
-    /// `unsent` is the version's only block, which travels with the first attempt.
+    /// Commits with a plain write. If that is refused as outdated and no node stored it, it is retried with a higher stamp. If some node may have
+    /// stored it, it continues as a conditional write, so that it is not applied twice. `unsent` is the version's only block, which is sent with the
+    /// first attempt.
     async fn commit_plain(
         &self,
         prepared: &mut Prepared<'_>,
@@ -361,7 +361,7 @@ impl Objects {
         let outcome =
             self.rows.store.put_with_block(rows, PutBlock::new(entry.hash, reference), envelope).await;
         if matches!(outcome, Err(StoreError::Unavailable(_))) && !is_fresh() {
-            // The write is repeated under a new id, like any whose outcome is unknown.
+            // The write is repeated under a new id, like any write whose outcome is unknown.
             return Err(DomainError::AmbiguousConflict);
         }
         Rows::end_plain(outbox, stamp, outcome).await

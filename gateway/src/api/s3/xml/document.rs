@@ -115,7 +115,7 @@ impl<'a> Siblings<'a> {
     }
 }
 
-macro_rules! parsed {
+macro_rules! deserialize_from_str {
     ($($method:ident $visit:ident $type:ty, $what:literal;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             let text = self.text()?.trim();
@@ -176,7 +176,7 @@ impl<'de> Deserializer<'de> for Siblings<'de> {
         visitor.visit_enum(variant)
     }
 
-    parsed! {
+    deserialize_from_str! {
         deserialize_bool visit_bool bool, "boolean";
         deserialize_u8 visit_u8 u8, "number";
         deserialize_u16 visit_u16 u16, "number";
