@@ -8,8 +8,8 @@ use std::time::Duration;
 
 /// Minimum blocks in flight per upload, unless the link is saturated. High latency raises it (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
-/// How many blocks of one version are rewritten concurrently, when too few of their erasure-coded shares are available for a new
-/// reference's storage class.
+/// Concurrent block rewrites per object version. A block is rewritten if it gains a reference whose storage class requires more
+/// erasure-coded shares than are available.
 pub const BLOCK_REWRITE_CONCURRENCY: usize = 4;
 /// Minimum read-ahead of a download in blocks, including the one being sent, unless the link is saturated. High latency raises it.
 pub const MIN_GET_WINDOW: usize = 4;
@@ -26,9 +26,9 @@ pub const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the gateway polls for the outcome of a conditional write whose accept phase reached no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A request that waits for buffer memory is refused with "slow down" when no waiting request has obtained memory for this long.
+/// A request queued for buffer memory fails with `SlowDown` if the queue makes no progress for this long.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
-/// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
+/// While other requests wait for buffer memory, an upload that holds buffers has this long to send [`MIN_PROGRESS_BYTES`].
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bytes that a client must transfer to reset a stall timeout. A slow mobile link needs about a second for them.
 pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
@@ -72,7 +72,7 @@ pub const BACKGROUND_FETCHES: usize = 16;
 pub const MAX_K2V_RESPONSE: usize = 16 << 20;
 /// Concurrent searches of one ReadBatch.
 pub const K2V_RANGE_CONCURRENCY: usize = 4;
-/// Single items of one partition key that are read at once.
+/// The batch size for single-item reads within one partition key.
 pub const K2V_READ_BATCH: usize = 50;
 /// The average memory per waiting poll, for markers and keys.
 pub const K2V_POLL_MEMORY: usize = 4 << 10;

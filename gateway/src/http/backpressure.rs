@@ -40,27 +40,27 @@ impl<'a> Backpressure<'a> {
     }
 
     pub(super) async fn watch(mut self, body: &ReadProgress, socket: &Socket) -> Infallible {
-        let (mut read, mut checks, mut unread_checks, mut is_enlarged) = (0, 0, 0, false);
+        let (mut bytes_read, mut checks_since_interim, mut checks_without_read, mut is_enlarged) = (0, 0, 0, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            checks += 1;
-            let has_progressed = std::mem::replace(&mut read, body.bytes()) != read;
-            unread_checks =
-                if has_progressed || body.has_ended() || body.is_awaited() { 0 } else { unread_checks + 1 };
-            if body.is_awaited() {
+            checks_since_interim += 1;
+            let has_progressed = std::mem::replace(&mut bytes_read, body.bytes()) != bytes_read;
+            checks_without_read =
+                if has_progressed || body.has_ended() || body.is_waiting_for_client() { 0 } else { checks_without_read + 1 };
+            if body.is_waiting_for_client() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;
             }
-            if unread_checks == CHECKS_UNTIL_STARVED && self.accepts_interim && read > 0 {
+            if checks_without_read == CHECKS_UNTIL_STARVED && self.accepts_interim && bytes_read > 0 {
                 is_enlarged = true;
                 self.activity.limit_receive_buffer(socket, None);
                 socket.enlarge_receive_buffer(LARGE_RECEIVE_BUFFER);
-            } else if unread_checks > 0 && !is_enlarged {
+            } else if checks_without_read > 0 && !is_enlarged {
                 self.activity.limit_receive_buffer(socket, Some(RECEIVE_BUFFER));
             }
-            // Require `read > 0`: by then hyper has sent its own `100 Continue`, so these bytes cannot interleave with hyper's output.
-            if self.accepts_interim && read > 0 && checks >= CHECKS_PER_BYTE {
-                checks = 0;
+            // Require `bytes_read > 0`: by then hyper has sent its own `100 Continue`, so these bytes cannot interleave with hyper's output.
+            if self.accepts_interim && bytes_read > 0 && checks_since_interim >= CHECKS_PER_BYTE {
+                checks_since_interim = 0;
                 let was_open = std::mem::replace(&mut self.is_interim_open, true);
                 self.activity.send_interim(if was_open { b"." } else { INTERIM_START });
             }

@@ -36,7 +36,7 @@ pub struct ReadProgress(Arc<ReadState>);
 #[derive(Debug, Default)]
 struct ReadState {
     has_ended: AtomicBool,
-    is_awaited: AtomicBool,
+    is_waiting_for_client: AtomicBool,
     bytes: AtomicU64,
 }
 
@@ -49,13 +49,12 @@ impl ReadProgress {
         self.0.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the gateway is waiting for the client.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.0.is_awaited.load(Ordering::Relaxed)
+    pub(super) fn is_waiting_for_client(&self) -> bool {
+        self.0.is_waiting_for_client.load(Ordering::Relaxed)
     }
 
     fn record_frame(&self, is_last: bool) {
-        self.0.is_awaited.store(false, Ordering::Relaxed);
+        self.0.is_waiting_for_client.store(false, Ordering::Relaxed);
         self.0.has_ended.fetch_or(is_last, Ordering::Relaxed);
     }
 }
@@ -83,7 +82,7 @@ impl Stream for IncomingStream {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                self.progress.0.is_awaited.store(true, Ordering::Relaxed);
+                self.progress.0.is_waiting_for_client.store(true, Ordering::Relaxed);
                 ready!(self.timer.poll(cx));
                 return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
             };

@@ -17,7 +17,7 @@ pub(super) const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Connections {
-    next: u64,
+    next_id: u64,
     all: HashMap<u64, (Option<u128>, Arc<Activity>)>,
     per_address: HashMap<u128, usize>,
 }
@@ -39,7 +39,7 @@ impl Connections {
         longest.inspect(|(_, activity)| activity.closing.cancel()).is_some()
     }
 
-    /// Whether one more connection fits within the limit `limit`. If necessary, this evicts an idle connection.
+    /// Whether one more connection fits within `limit`. If necessary, this evicts an idle connection.
     fn try_admit(&self, limit: usize, open: usize, only_from: Option<u128>) -> bool {
         open < limit || self.not_closing(only_from).count() < limit || self.evict_idle(only_from)
     }
@@ -59,7 +59,7 @@ pub(super) struct ConnectionLimiter {
 /// A connection's slot, which is released on drop.
 pub(super) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
-    number: u64,
+    id: u64,
     pub(super) activity: Arc<Activity>,
 }
 
@@ -84,13 +84,13 @@ impl ConnectionLimiter {
                 }
                 // An evicted connection closes soon, so its replacement is admitted at once. Twice the limit is the hard cap.
                 if open.all.len() < 2 * self.limit && open.try_admit(self.limit, open.all.len(), None) {
-                    let (number, activity) = (open.next, Arc::new(Activity::new(self.changed.clone())));
-                    open.next += 1;
-                    open.all.insert(number, (address, activity.clone()));
+                    let (id, activity) = (open.next_id, Arc::new(Activity::new(self.changed.clone())));
+                    open.next_id += 1;
+                    open.all.insert(id, (address, activity.clone()));
                     if let Some(address) = address {
                         *open.per_address.entry(address).or_default() += 1;
                     }
-                    return Some(ConnectionPermit { limiter: self.clone(), number, activity });
+                    return Some(ConnectionPermit { limiter: self.clone(), id, activity });
                 }
             }
             changed.await;
@@ -106,7 +106,7 @@ impl ConnectionLimiter {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.limiter.open.lock();
-        if let Some((Some(address), _)) = open.all.remove(&self.number)
+        if let Some((Some(address), _)) = open.all.remove(&self.id)
             && let Some(count) = open.per_address.get_mut(&address)
         {
             *count -= 1;

@@ -105,7 +105,7 @@ pub struct RequestInfo {
 pub struct Slot(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl Slot {
-    /// Releases the permit early, for a long wait that has a limit of its own.
+    /// Releases the permit early, before a long wait that is covered by a separate concurrency limit.
     pub fn release(&self) {
         self.0.lock().take();
     }
@@ -292,7 +292,7 @@ async fn serve_connection(
     let closing = activity.closing.clone();
     let (idle, head, stall) = (config.idle_timeout, config.header_timeout, config.stall_timeout);
     let io = ConnectionIo::new(stream, Arc::clone(&activity), Limits { idle, head, stall });
-    let builder = protocol(&shared.env, config);
+    let builder = connection_builder(&shared.env, config);
     let service = {
         let (shared, peer) = (Arc::clone(&shared), peer.clone());
         hyper::service::service_fn(move |request| {
@@ -336,7 +336,7 @@ fn expects_continue(request: &Request<Incoming>) -> bool {
         && expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
 }
 
-fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
+fn connection_builder(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
     let mut builder = auto::Builder::new(EnvExecutor(env.clone()));
     builder
         .http1()

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The ALPN protocol of a CA's validation (RFC 8737). Such a connection ends after the handshake.
+/// The ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737). Such a connection ends after the handshake.
 pub const ACME_ALPN: &[u8] = b"acme-tls/1";
 const HTTP_ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
@@ -73,7 +73,7 @@ impl Tls {
         }))
     }
 
-    /// TLS with the ACME client's certificates. A handshake fails while `resolver` has none for it.
+    /// TLS with the ACME client's certificates. A handshake fails if `resolver` has no matching certificate.
     pub(crate) fn automatic(resolver: Arc<dyn ResolvesServerCert>) -> Result<Arc<Self>, rustls::Error> {
         let mut config = builder()?.with_cert_resolver(resolver);
         config.alpn_protocols = HTTP_ALPN.into_iter().chain([ACME_ALPN]).map(Vec::from).collect();

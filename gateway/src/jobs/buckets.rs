@@ -34,18 +34,18 @@ pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) ->
     }
 }
 
-/// Visits each bucket that has the setting identified by `number`. Every failure is counted. The last failure is returned as the step's error, unless
+/// Visits each bucket that has the setting identified by `setting_id`. Every failure is counted. The last failure is returned as the step's error, unless
 /// the resulting backoff would delay another bucket's pending work.
 pub(super) async fn for_each<F: Future<Output = DomainResult<Work>>>(
     gateway: &Gateway,
     report: &Report,
-    number: u16,
+    setting_id: u16,
     visit: impl Fn(SettingsRow) -> F,
 ) -> Result<Work, JobError> {
     let all = unless_unavailable(report, gateway.control.all_settings().await);
     let mut all =
         all.map_err(|error| JobError { subject: "the buckets' settings".into(), error })?.unwrap_or_default();
-    all.retain(|settings| settings.document(number).is_some());
+    all.retain(|settings| settings.document(setting_id).is_some());
     let (mut work, mut failures) = (Work::Done, Vec::new());
     for settings in all {
         let id = settings.bucket;

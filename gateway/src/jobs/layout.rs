@@ -15,14 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bounds on the interval at which the job polls the storage nodes, which cannot call a gateway. The interval grows with the age of the
-/// phase.
+/// The job polls, because storage nodes cannot call a gateway. The interval grows within these bounds as a phase lasts longer.
 const MIN_POLL: Duration = Duration::from_millis(200);
 const MAX_POLL: Duration = Duration::from_secs(5);
 /// The interval while no change is in progress. It can be long, because every relevant change wakes the job.
-const IDLE: Duration = Duration::from_hours(1);
+const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 /// Rate-limits the polls that a node can trigger by reporting unverified layouts.
-const ENDORSE_PAUSE: Duration = Duration::from_secs(1);
+const UNVERIFIED_POLL_DELAY: Duration = Duration::from_secs(1);
 
 pub struct LayoutDriver {
     membership: Arc<Membership>,
@@ -30,20 +29,20 @@ pub struct LayoutDriver {
     /// The count of unverified layouts when the nodes were last polled.
     unverified: AtomicU64,
     /// The current epoch, and when the job first saw it.
-    since: Mutex<(u64, Duration)>,
+    first_seen: Mutex<(u64, Duration)>,
 }
 
 impl LayoutDriver {
     pub fn new(membership: Arc<Membership>, planted: PlantedBugs) -> Self {
-        Self { membership, planted, unverified: AtomicU64::new(0), since: Mutex::default() }
+        Self { membership, planted, unverified: AtomicU64::new(0), first_seen: Mutex::default() }
     }
 
     fn poll_interval(&self, epoch: u64) -> Duration {
-        let (mut since, now) = (self.since.lock(), self.membership.cluster().env().now());
-        if since.0 != epoch {
-            *since = (epoch, now);
+        let (mut first_seen, now) = (self.first_seen.lock(), self.membership.cluster().env().now());
+        if first_seen.0 != epoch {
+            *first_seen = (epoch, now);
         }
-        (now.saturating_sub(since.1) / 4).clamp(MIN_POLL, MAX_POLL)
+        (now.saturating_sub(first_seen.1) / 4).clamp(MIN_POLL, MAX_POLL)
     }
 }
 
@@ -76,17 +75,17 @@ impl Worker<Gateway> for LayoutDriver {
         if !pool.trust().requires_signatures()
             || pool.trust().role_of(pool.local_id()) != Ok(Some(MemberRole::Gateway))
         {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         agreement.endorse().await?;
         let unverified = *cluster.unverified_layouts().borrow();
         if self.unverified.swap(unverified, Ordering::Relaxed) != unverified {
             agreement.endorse_reported().await;
-            tokio::time::sleep(ENDORSE_PAUSE).await;
+            tokio::time::sleep(UNVERIFIED_POLL_DELAY).await;
         }
         let layout = cluster.layout();
         if !layout.is_changing() {
-            return Ok(Next::After(IDLE));
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         if agreement.may_advance(&layout, &membership.down(membership.down_after()), self.planted) {
             agreement.advance(&layout).await?;

@@ -1,5 +1,5 @@
 //! Leases: how gateways divide background work among themselves. While a lease is live, other gateways leave the work to its holder.
-//! When the holder stops renewing it, it expires and they take over. There are two encodings:
+//! When the holder stops renewing it, it expires and they take over. There are two kinds:
 //!
 //! - A [`Lease`] is a JSON record in a bucket's settings row, with the time of its last renewal and the job's progress. It is
 //!   last-writer-wins and compares the wall clocks of different machines.
@@ -58,7 +58,7 @@ impl<R: LeaseRecord> Lease<R> {
         Some(Self::new(settings.bucket, number, read_record(settings, number)?))
     }
 
-    /// The stored leases in a range of numbers, live or expired.
+    /// The stored leases in a range of record numbers, live or expired.
     pub(crate) fn read_all(settings: &SettingsRow, numbers: Range<u16>) -> impl Iterator<Item = Self> {
         settings.documents.range(numbers).filter_map(|(number, _)| Self::read(settings, *number))
     }
@@ -125,7 +125,7 @@ impl NodeLease<'_> {
         }
     }
 
-    /// The last status that any holder published. An unreadable one counts as none, because it is only advisory.
+    /// The last status that any holder published. Returns the default if it cannot be decoded, because the status is only advisory.
     pub(crate) async fn status<S: DeserializeOwned + Default>(self) -> DomainResult<S> {
         let state = self.gateway.feed.use_lease(self.shard, self.name, LeaseAction::Inspect).await?;
         Ok(state.status.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// The interval between checks for buckets to fill.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The shortest pause between two rounds. Otherwise it is as long as the last round took.
+/// The pause between two rounds is the last round's duration, clamped between this and `POLL_INTERVAL`.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// The backoff while rounds fail without progress, since each lists the whole origin.
 const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
@@ -89,7 +89,7 @@ fn fetch_settings(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
 
 pub struct Migration {
     /// The number of this gateway's progress record.
-    own_number: u16,
+    own_record_number: u16,
     backoffs: Mutex<BTreeMap<BucketId, Backoff>>,
 }
 
@@ -129,7 +129,7 @@ impl Worker<Gateway> for Migration {
 impl Migration {
     /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
     pub fn new(name: &str) -> Self {
-        Self { own_number: record_number(name), backoffs: Mutex::default() }
+        Self { own_record_number: record_number(name), backoffs: Mutex::default() }
     }
 
     async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
@@ -157,7 +157,7 @@ impl Migration {
             self.backoffs.lock().insert(id, Backoff { settings: fetch_settings(&settings.row), ..*backoff });
             return Ok(Work::Done);
         }
-        let progress = progress::of_gateways(&settings.row).remove(&self.own_number).unwrap_or_default();
+        let progress = progress::of_gateways(&settings.row).remove(&self.own_record_number).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
         let round = Round {
@@ -167,7 +167,7 @@ impl Migration {
             origin,
             setting,
             is_versioned,
-            own_number: self.own_number,
+            own_record_number: self.own_record_number,
             state,
         };
         match round.run().await? {
@@ -212,7 +212,7 @@ struct Round<'a> {
     origin: Origin,
     setting: setting::Origin,
     is_versioned: bool,
-    own_number: u16,
+    own_record_number: u16,
     state: Mutex<State>,
 }
 
@@ -277,11 +277,11 @@ impl Round<'_> {
         if current().await?.is_none() {
             return Ok(None);
         }
-        let mut own_lease = Lease::new(self.bucket.id(), self.own_number, self.state.lock().progress.clone());
+        let mut own_lease = Lease::new(self.bucket.id(), self.own_record_number, self.state.lock().progress.clone());
         own_lease.renew(self.gateway).await?;
         let Some(settings) = current().await? else { return Ok(None) };
         let mut alive = live_progress(&settings.row, own_lease.record.seen_ms);
-        alive.insert(self.own_number, own_lease.record);
+        alive.insert(self.own_record_number, own_lease.record);
         let state = &mut *self.state.lock();
         state.members_changed |= !state.members.iter().eq(alive.keys());
         state.members = alive.keys().copied().collect();
@@ -292,7 +292,7 @@ impl Round<'_> {
     fn is_assigned(&self, key: &str) -> bool {
         let members = &self.state.lock().members;
         let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
-        members.get(index) == Some(&self.own_number)
+        members.get(index) == Some(&self.own_record_number)
     }
 
     /// Copies the current objects first, since clients may be waiting for them, and then the version histories.

@@ -24,7 +24,7 @@ const MAX_UPLOAD_IDLE_MS: u64 = 7 * 24 * 3_600_000;
 /// The interval at which a refused abort is repeated.
 const ABORT_RETRY_MS: u64 = 10 * 60_000;
 
-/// How an object in the other store differs from ours.
+/// How an object in the other store differs from the local object.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Difference {
     Content,
@@ -34,7 +34,7 @@ pub(crate) enum Difference {
     NotKept(String),
 }
 
-/// An object in the other store, compared with ours.
+/// An object in the other store, compared with the local object.
 enum Compared {
     Differs(Difference),
     /// The copy is equal, except that it lacks these attributes.
@@ -143,7 +143,7 @@ impl Copier {
             Compared::Differs(_) => {}
             Compared::MissingAttributes(mut missing) => {
                 let lacks_tags = missing.remove(&Attribute::Tags);
-                if self.first_unexplained(&missing).await?.is_none() {
+                if self.first_unexpectedly_missing(&missing).await?.is_none() {
                     let is_changed = lacks_tags && self.set_tags(key, head).await?;
                     if lacks_tags && !is_changed {
                         self.record_unsupported(Attribute::Tags).await?;
@@ -161,7 +161,7 @@ impl Copier {
     }
 
     async fn record_unsupported(&self, attribute: Attribute) -> Result<(), DomainError> {
-        if self.first_unexplained(&[attribute].into()).await?.is_some() {
+        if self.first_unexpectedly_missing(&[attribute].into()).await?.is_some() {
             self.journal.add_unsupported(attribute).await?;
             if self.unsupported.lock().insert(attribute) {
                 tracing::warn!(bucket = self.bucket.name, "{}", attribute.warning());
@@ -171,7 +171,7 @@ impl Copier {
     }
 
     /// The first `missing` attribute that the store is not known to refuse or drop. Such an attribute is a real difference.
-    async fn first_unexplained(&self, missing: &Attributes) -> Result<Option<Attribute>, DomainError> {
+    async fn first_unexpectedly_missing(&self, missing: &Attributes) -> Result<Option<Attribute>, DomainError> {
         if !missing.is_subset(&self.unsupported.lock()) {
             let recorded = self.journal.unsupported().await?;
             self.unsupported.lock().extend(recorded);
@@ -202,7 +202,7 @@ impl Copier {
             let idle_ms = now_ms.saturating_sub(upload.updated_ms);
             let is_stale = match upload.state {
                 UploadState::Resumable => {
-                    idle_ms > MAX_UPLOAD_IDLE_MS || !self.is_wanted(&upload, is_queued(&upload.key)).await?
+                    idle_ms > MAX_UPLOAD_IDLE_MS || !self.is_upload_needed(&upload, is_queued(&upload.key)).await?
                 }
                 UploadState::Abandoned => true,
                 UploadState::AbortRefused => idle_ms > ABORT_RETRY_MS,
@@ -214,7 +214,7 @@ impl Copier {
         result
     }
 
-    async fn is_wanted(&self, upload: &OpenUpload, is_queued: bool) -> Result<bool, DomainError> {
+    async fn is_upload_needed(&self, upload: &OpenUpload, is_queued: bool) -> Result<bool, DomainError> {
         let name = upload.version.parse().ok().filter(|name| is_queued && *name != VersionName::Null);
         match self.objects.head_version(&self.bucket, &upload.key, name, None).await {
             Ok(head) => Ok(head.version.etag == upload.etag
@@ -250,7 +250,7 @@ impl Copier {
         let names = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
         // Always tolerate a missing website redirect. MinIO drops it, and release 0.3 did not record that in the journal.
         missing.remove(&Attribute::Redirect);
-        Ok(Some(match self.first_unexplained(&missing).await? {
+        Ok(Some(match self.first_unexpectedly_missing(&missing).await? {
             Some(Attribute::Tags) => Difference::Tags,
             Some(attribute) => Difference::Header(attribute.header().into()),
             None => Difference::NotKept(format!("the copy is equal, but the store has not kept its {names}")),
@@ -266,29 +266,29 @@ impl Copier {
         if !self.is_same(key, &head.version, &copy.head.version).await? {
             return Ok(Compared::Differs(Difference::Content));
         }
-        let (ours, mut theirs) = (head.metadata(), copy.head.metadata().clone());
+        let (local_object, mut remote_object) = (head.metadata(), copy.head.metadata().clone());
         // Ignore the remote content type if the local object has none, because stores apply different defaults.
-        if ours.header("content-type").is_none() {
-            theirs.set_header("content-type", None);
+        if local_object.header("content-type").is_none() {
+            remote_object.set_header("content-type", None);
         }
         let mut missing = Attributes::new();
-        for (name, _) in user_headers(ours).symmetric_difference(&user_headers(&theirs)) {
-            let Some(attribute) = Attribute::of_header(name).filter(|_| theirs.header(name).is_none()) else {
+        for (name, _) in user_headers(local_object).symmetric_difference(&user_headers(&remote_object)) {
+            let Some(attribute) = Attribute::of_header(name).filter(|_| remote_object.header(name).is_none()) else {
                 return Ok(Compared::Differs(Difference::Header((*name).to_owned())));
             };
             missing.insert(attribute);
         }
         // Do not rely on `has_tags` alone, because some stores omit the tag count from HEAD responses.
-        if copy.has_tags || !tags(ours).is_empty() {
+        if copy.has_tags || !tags(local_object).is_empty() {
             match self.remote.readable_tags(key, None).await? {
-                Some(tags) => theirs.set_tags(&tags),
+                Some(tags) => remote_object.set_tags(&tags),
                 None => self.record_unsupported(Attribute::Tags).await?,
             }
         }
-        if tags(ours) != tags(&theirs) {
-            if !tags(&theirs).is_empty() {
+        if tags(local_object) != tags(&remote_object) {
+            if !tags(&remote_object).is_empty() {
                 // If a header is missing too, setting the tags is not enough.
-                let header = self.first_unexplained(&missing).await?;
+                let header = self.first_unexpectedly_missing(&missing).await?;
                 return Ok(Compared::Differs(
                     header.map_or(Difference::Tags, |name| Difference::Header(name.header().into())),
                 ));
@@ -302,30 +302,30 @@ impl Copier {
     pub(crate) async fn is_same(
         &self,
         key: &str,
-        ours: &ObjectVersion,
-        theirs: &ObjectVersion,
+        local_object: &ObjectVersion,
+        remote_object: &ObjectVersion,
     ) -> Result<bool, DomainError> {
-        if ours.size != theirs.size {
+        if local_object.size != remote_object.size {
             return Ok(false);
         }
         // The content is hashed, because the ETag of a multipart or migrated object is not its MD5.
-        Ok(ours.size == 0
-            || ours.etag == theirs.etag
-            || self.remote.is_copy_of(key, &ours.etag).await?
-            || hex::encode(digest::<Md5>(self.content(key, ours, 0..u64::MAX)).await?) == theirs.etag)
+        Ok(local_object.size == 0
+            || local_object.etag == remote_object.etag
+            || self.remote.is_copy_of(key, &local_object.etag).await?
+            || hex::encode(digest::<Md5>(self.content(key, local_object, 0..u64::MAX)).await?) == remote_object.etag)
     }
 
     /// Downloads both sides, and compares their bytes.
-    pub(crate) async fn has_same_bytes(&self, key: &str, ours: &ObjectVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn has_same_bytes(&self, key: &str, local_object: &ObjectVersion) -> Result<bool, DomainError> {
         let Some(remote) = self.remote.open(key, None, None).await? else { return Ok(false) };
-        are_equal(self.content(key, ours, 0..u64::MAX), remote.body).await
+        are_equal(self.content(key, local_object, 0..u64::MAX), remote.body).await
     }
 
     /// Whether the remote object may be deleted. Call right before deleting: a client may have written the key since it was listed.
-    pub(crate) async fn is_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn is_deleted(&self, key: &str, remote_object: &ObjectVersion) -> Result<bool, DomainError> {
         if self.origin().await?.is_some()
             && let Some(date) = self.overlay.deletion_date(&self.bucket, key).await?
-            && self.overlay.is_newer_in_origin(theirs.modified_ms, date)
+            && self.overlay.is_newer_in_origin(remote_object.modified_ms, date)
         {
             return Err(conflict("deleted"));
         }
@@ -369,8 +369,8 @@ pub(super) fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
 
 async fn digest<D: Digest>(mut content: Content) -> Result<Vec<u8>, DomainError> {
     let mut hash = D::new();
-    while let Some(piece) = content.try_next().await? {
-        hash.update(&piece);
+    while let Some(chunk) = content.try_next().await? {
+        hash.update(&chunk);
     }
     Ok(hash.finalize().to_vec())
 }

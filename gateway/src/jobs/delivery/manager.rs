@@ -115,7 +115,7 @@ fn reconcile(delivery: &Delivery, running: &mut BTreeMap<LeaseKey, Running>, wan
     for subscription in wanted {
         let key = (subscription.lease_shard(), subscription.subscriber.clone());
         let next = match before.remove(&key) {
-            Some(same) if is_same(&same.subscription, &subscription) => same,
+            Some(same) if is_unchanged(&same.subscription, &subscription) => same,
             replaced => supervise(delivery, subscription, replaced),
         };
         running.insert(key, next);
@@ -127,11 +127,11 @@ fn reconcile(delivery: &Delivery, running: &mut BTreeMap<LeaseKey, Running>, wan
 
 /// Whether a subscription is unchanged, so that its worker can continue. The setting's timestamp is compared too, to detect a setting that
 /// was removed and set again.
-fn is_same(old: &Subscription, new: &Subscription) -> bool {
-    let number = new.subscriber.kind.setting();
+fn is_unchanged(old: &Subscription, new: &Subscription) -> bool {
+    let setting_id = new.subscriber.kind.setting();
     old.bucket == new.bucket
         && old.destination == new.destination
-        && old.settings.row.documents.get(&number) == new.settings.row.documents.get(&number)
+        && old.settings.row.documents.get(&setting_id) == new.settings.row.documents.get(&setting_id)
 }
 
 fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<Running>) -> Running {

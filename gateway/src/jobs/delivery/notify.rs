@@ -25,8 +25,8 @@ use tokio::time::sleep;
 
 const READ_RETRY: BackOff = BackOff { first: Duration::from_millis(200), longest: Duration::from_secs(5) };
 /// How often the stored cursor is read while events are waiting, to notice that an operator has skipped some.
-const SKIP_INTERVAL: Duration = Duration::from_secs(1);
-/// After connections have failed for this long, another gateway gets to try.
+const CURSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After connections have failed for this long, the lease is released so that another gateway can try.
 const UNREACHABLE_LIMIT: Duration = Duration::from_secs(15);
 /// An event that has waited this long is part of a backlog.
 const BACKLOG_AGE_MS: u64 = 30_000;
@@ -123,7 +123,7 @@ async fn read_batches(
             Ok(batch) => {
                 failures = 0;
                 if batch.gap.is_some() || !batch.events.is_empty() {
-                    confirm_setting(subscription).await;
+                    wait_until_setting_is_current(subscription).await;
                 }
                 // Sending cannot fail, because this future is dropped together with the receiver.
                 let _ = out.send(batch).await;
@@ -143,7 +143,7 @@ async fn read_batches(
 ///
 /// It is called after each batch is read. Otherwise an outdated filter could drop events that were written after the setting changed, and
 /// the deletion of the bucket would be reported as a gap in the feed.
-async fn confirm_setting(subscription: &Subscription) {
+async fn wait_until_setting_is_current(subscription: &Subscription) {
     let stamp =
         |settings: &Settings| settings.row.documents.get(&Notification::NUMBER).map(|json| json.stamp);
     let control = &subscription.gateway.control;
@@ -162,7 +162,7 @@ async fn confirm_setting(subscription: &Subscription) {
 async fn read_cursors(subscription: &Subscription, shard: Shard, out: mpsc::Sender<Cursor>) -> Infallible {
     let name = subscription.subscriber.name();
     loop {
-        sleep(SKIP_INTERVAL).await;
+        sleep(CURSOR_POLL_INTERVAL).await;
         if let Ok(Some(cursor)) = subscription.gateway.feed.cursor(shard, &name).await {
             let _ = out.send(cursor).await;
         }
@@ -315,7 +315,7 @@ impl<'a> Notifier<'a> {
     async fn drop_rejected(&mut self, attempt: &Attempt<'a>, error: &SendError) {
         let Subscription { gateway, env, subscriber, .. } = self.subscription;
         let to = &subscriber.target;
-        if let Err(error) = rejected::count(gateway, self.shard, to, env.wall_millis()).await {
+        if let Err(error) = rejected::increment(gateway, self.shard, to, env.wall_millis()).await {
             tracing::warn!(to, %error, "cannot count a rejected event, so it is kept");
             return;
         }

@@ -13,6 +13,7 @@ pub struct Options {
     pub trim_interval: Duration,
     /// Replaces the retention of every bucket. For tests.
     pub retention: Option<Retention>,
+    /// Deliberate bugs, which the simulator enables to test its own checks.
     pub planted: PlantedBugs,
 }
 

@@ -11,7 +11,7 @@ pub(super) struct Dropped {
     pub(super) last_ms: u64,
 }
 
-fn name(target: &str) -> String {
+fn cursor_name(target: &str) -> String {
     format!("rejected/{target}")
 }
 
@@ -20,17 +20,17 @@ pub(super) async fn read(
     shard: Shard,
     target: &str,
 ) -> Result<Option<Dropped>, DomainError> {
-    let stored = gateway.feed.cursor(shard, &name(target)).await?;
+    let stored = gateway.feed.cursor(shard, &cursor_name(target)).await?;
     Ok(stored.map(|cursor| Dropped { count: cursor.generation, last_ms: cursor.date / 1000 }))
 }
 
 /// Increments the count of dropped events. The caller must hold the shard's lease.
-pub(super) async fn count(
+pub(super) async fn increment(
     gateway: &Gateway,
     shard: Shard,
     target: &str,
     now_ms: u64,
 ) -> Result<(), DomainError> {
     let before = read(gateway, shard, target).await?.map_or(0, |dropped| dropped.count);
-    gateway.feed.advance(shard, &name(target), Cursor { generation: before + 1, date: now_ms * 1000 }).await
+    gateway.feed.advance(shard, &cursor_name(target), Cursor { generation: before + 1, date: now_ms * 1000 }).await
 }

@@ -69,7 +69,7 @@ pub async fn subscriber_state(
     let has_nothing_to_send = subscriber.kind == SubscriberKind::Notification
         && backlogs.iter().all(|backlog| backlog.events == 0 && !backlog.is_lost);
     let failing = failing.filter(|_| !has_nothing_to_send);
-    let refusal = subscriber
+    let target_error = subscriber
         .resolve(targets, bucket.id)
         .err()
         .or(gateway.control.target_pause(&subscriber.target).await?);
@@ -84,12 +84,12 @@ pub async fn subscriber_state(
         backlog: backlogs.iter().map(|backlog| backlog.events).sum(),
         backlog_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
         oldest_secs,
-        failing_secs: match refusal {
+        failing_secs: match target_error {
             // No worker runs while the target is unusable, so estimate the failure's duration from the age of the oldest event.
             Some(_) => oldest_secs.or(Some(0)),
             None => failing.and_then(|status| status.failing_since_ms).map(age),
         },
-        last_error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
+        last_error: target_error.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
         failing_event: None,
         lost_events: backlogs.iter().any(|backlog| backlog.is_lost),
         rejected_events: dropped.iter().flatten().map(|dropped| dropped.count).sum(),
@@ -98,7 +98,7 @@ pub async fn subscriber_state(
     })
 }
 
-/// The shard of the oldest failing notification, and the cursor that passes it.
+/// The shard of the oldest failing notification, and the cursor that skips it.
 async fn oldest_failure(
     gateway: &Gateway,
     bucket: &BucketRow,

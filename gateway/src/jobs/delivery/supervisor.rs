@@ -12,9 +12,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time for the last save and the release of the lease.
+/// The timeout for saving the final cursors and releasing the lease.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a gateway that cannot reach the target leaves the lease to others. They ask for it every [`NodeLease::RENEW_INTERVAL`].
+/// The backoff before retaking the lease if the target is unreachable. Other gateways try to take it every [`NodeLease::RENEW_INTERVAL`].
 const YIELD_BACKOFF: BackOff = BackOff { first: Duration::from_secs(8), longest: Duration::from_secs(32) };
 const RESTART: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// The failure count resets after a worker has run this long.

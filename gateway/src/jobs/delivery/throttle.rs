@@ -15,7 +15,7 @@ const PAUSE: BackOff = BackOff { first: Duration::from_secs(2), longest: Duratio
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// Caps `Retry-After`, so that a bad value cannot stall delivery long enough for the feed to drop events.
 const MAX_PAUSE: Duration = Duration::from_hours(1);
-/// Unthrottled requests needed after a pause before concurrency resumes. One is not enough: an active limiter still admits some.
+/// Unthrottled requests needed after a pause before concurrency resumes. A single success may occur while the limit still applies.
 const SERIAL_REQUESTS: u32 = 16;
 /// How long an alert's reservation lasts unless renewed. It expires because the alert may have become obsolete.
 const ALERT_RESERVATION_TTL: Duration = Duration::from_secs(15);

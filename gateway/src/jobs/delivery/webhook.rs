@@ -65,7 +65,7 @@ impl WebhookError {
         matches!(self, Self::Status(response) if response.status == StatusCode::TOO_MANY_REQUESTS)
     }
 
-    /// Whether the message itself may be the cause. A handler that fails to parse one often responds with 500.
+    /// Whether the message itself may be the cause. This includes 500, which receivers often return for a message they cannot parse.
     pub(super) fn is_rejection(&self) -> bool {
         matches!(self, Self::Status(response) if !matches!(response.status.as_u16(), 401 | 407 | 408 | 429 | 501..))
     }

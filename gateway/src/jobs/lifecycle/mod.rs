@@ -42,7 +42,7 @@ use transition::{can_transition, transition_all};
 /// How often a gateway checks for buckets that are due, unless a settings change wakes it.
 const POLL_INTERVAL: Duration = Duration::from_mins(10);
 /// The pause before a round with deferred expirations is repeated. It doubles each time, up to `MAX_DOUBLINGS` times.
-const FIRST_REPEAT: Duration = Duration::from_secs(15);
+const INITIAL_REPEAT_DELAY: Duration = Duration::from_secs(15);
 const MAX_DOUBLINGS: u32 = 8;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals and transitions between two throttle pauses.
@@ -58,7 +58,7 @@ struct RoundRecord {
     rules: String,
     seen_ms: u64,
     done: bool,
-    /// The expirations that the last complete round has deferred. Replication shows this number.
+    /// The number of expirations that the last complete round deferred. Reported in the replication status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deferred: Option<u64>,
     /// The number of consecutive rounds that deferred expirations.
@@ -115,7 +115,7 @@ impl Worker<Gateway> for LifecycleRules {
             self.run_if_due(gateway, report, row)
         })
         .await?;
-        Ok(Next::After(if work == Work::Pending { FIRST_REPEAT } else { POLL_INTERVAL }))
+        Ok(Next::After(if work == Work::Pending { INITIAL_REPEAT_DELAY } else { POLL_INTERVAL }))
     }
 }
 
@@ -163,7 +163,7 @@ impl LifecycleRules {
 }
 
 fn repeat_pause(repeats: u32) -> Duration {
-    FIRST_REPEAT * 2_u32.pow(repeats.saturating_sub(1).min(MAX_DOUBLINGS))
+    INITIAL_REPEAT_DELAY * 2_u32.pow(repeats.saturating_sub(1).min(MAX_DOUBLINGS))
 }
 
 /// Whether the round `next` should start. It does if the day or the rules differ from the last round's, if that round's lease expired
@@ -231,9 +231,9 @@ async fn run(
 impl Round<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
         self.lease.renew(self.gateway).await?;
-        caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.versions()).await?;
+        caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.scan_versions()).await?;
         if self.rules.aborts_uploads() {
-            self.uploads().await?;
+            self.abort_expired_uploads().await?;
         }
         let record = &mut self.lease.record;
         record.done = true;
@@ -250,7 +250,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn versions(&mut self) -> Result<(), DomainError> {
+    async fn scan_versions(&mut self) -> Result<(), DomainError> {
         let (mut classifier, mut start) = (VersionClassifier::default(), VersionStart::Beginning);
         loop {
             let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
@@ -380,7 +380,7 @@ impl Round<'_> {
         }
     }
 
-    async fn uploads(&mut self) -> Result<(), DomainError> {
+    async fn abort_expired_uploads(&mut self) -> Result<(), DomainError> {
         let mut start = UploadStart::Beginning;
         loop {
             let now_ms = self.env.expiry_millis();
@@ -390,8 +390,8 @@ impl Round<'_> {
             for listed in page.entries {
                 let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed else { continue };
                 last = Some((key.clone(), upload));
-                let item_since = LifecycleItem { key: &key, size: 0, tags: None, since_ms: created_ms };
-                if self.rules.aborts(&item_since, now_ms) {
+                let item = LifecycleItem { key: &key, size: 0, tags: None, since_ms: created_ms };
+                if self.rules.aborts(&item, now_ms) {
                     let upload = UploadRef { bucket: self.bucket.clone(), key, upload };
                     match self.gateway.objects.abort_upload(&upload).await {
                         Ok(()) => self.totals.uploads += 1,

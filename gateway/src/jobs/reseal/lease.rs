@@ -24,11 +24,11 @@ const MIN_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The holder's id. It is random for each job, so that a restarted gateway waits out its own earlier pause like any other gateway.
+    /// The holder's id. It is random for each job, so a restarted gateway treats its old lease as another gateway's and waits for it.
     holder: u64,
     generation: Generation,
     seen_ms: u64,
-    /// The holder resumes this long after `seen_ms`. It does not renew the lease meanwhile, so that disks can sleep.
+    /// The holder resumes this long after `seen_ms`. It does not renew the lease meanwhile, so that disks can spin down.
     pause_ms: u64,
     progress: Progress,
 }
@@ -101,7 +101,7 @@ impl Holder<'_> {
         Ok(Lease::<Record>::read(&settings.row, self.number).filter(|lease| is_other_holder(&lease.record)))
     }
 
-    /// Copies the progress of the gateway that holds the lease, for as long as one does.
+    /// Mirrors the lease holder's progress until the conversion is finished or this gateway should take over.
     async fn follow(&self) -> FollowOutcome {
         let (job, env) = (self.job, self.job.env);
         let (mut last, mut changed_at, mut is_requested) = (None, env.now(), false);

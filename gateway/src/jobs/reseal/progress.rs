@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 pub enum Stage {
     #[default]
     Idle,
-    /// Rows are being sealed under the newest key. The earlier keys are retired at the end.
+    /// Rows are being re-encrypted under the newest key. The earlier keys are retired at the end.
     Rows,
     /// The blocks of objects from before the conversion are being encrypted.
     Blocks,
-    /// Everything is encrypted. The nodes are releasing the plain blocks, and will then be told to compact their disks.
+    /// Everything is encrypted. The nodes are releasing the plaintext blocks, and will then be told to compact their disks.
     Cleanup,
 }
 

@@ -1,7 +1,7 @@
 //! One round of the encryption pass. It scans the storage nodes in turn, and re-encrypts (reseals) the metadata rows or encrypts the object
 //! versions that each reports.
 //!
-//! Changes go to all replicas, so the later nodes report only what the earlier ones did not hold. No failure ends a round early.
+//! Each rewrite goes to all replicas, so a node reports only data that no previously scanned node holds. No failure ends a round early.
 
 use super::job::Job;
 use super::progress::{Amount, Skipped, Stage, Wait};
@@ -25,7 +25,7 @@ use std::fmt::Display;
 /// Limits on the number and length of examples, which keep the progress record far below the size limit of a setting.
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
-/// The capacity of the set that deduplicates failed versions and plaintext parts. Beyond it, each is counted once per node that holds it.
+/// The capacity of the set that deduplicates failed versions and plaintext parts. Further ones are counted once per replica.
 const MAX_TRACKED: usize = 100_000;
 /// Divides the throttle's concurrency, which is sized for deletions. Encrypting a version holds several blocks in memory.
 const CONCURRENCY_DIVISOR: usize = 4;
@@ -34,8 +34,8 @@ const CONCURRENCY_DIVISOR: usize = 4;
 pub(super) struct Findings {
     /// The nodes that were not scanned completely, and why.
     pub(super) unscanned: BTreeMap<NodeId, String>,
-    /// The nodes that reported work, whether or not it succeeded. Skipped rows and versions are not work.
-    pub(super) reporting: BTreeSet<NodeId>,
+    /// The nodes that returned rows or versions to encrypt, whether or not encryption succeeded. Skipped entries do not count.
+    pub(super) nodes_with_work: BTreeSet<NodeId>,
     pub(super) skipped: Skipped,
     /// The skipped entries that are object versions.
     pub(super) failed: Amount,
@@ -154,7 +154,7 @@ impl Round<'_> {
         if rows.is_empty() {
             return Ok(());
         }
-        self.findings.reporting.insert(node);
+        self.findings.nodes_with_work.insert(node);
         let bytes = rows.iter().map(|row| row.bytes.len() as u64).sum();
         let amount = Amount { count: rows.len() as u64, bytes };
         self.job.gateway.objects.reseal(read_at, rows).await?;
@@ -247,7 +247,7 @@ impl Round<'_> {
                 return;
             }
         }
-        self.findings.reporting.insert(node);
+        self.findings.nodes_with_work.insert(node);
     }
 
     fn count_done(&self, amount: Amount) {

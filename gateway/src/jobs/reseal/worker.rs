@@ -138,7 +138,7 @@ impl<'a> StageRunner<'a> {
         // A lagging replica can make a second round necessary. Report nodes that still have work after that.
         if self.steps > 2 && !self.was_empty {
             let reason = "it reports old rows in one round after another; check its log and its free space";
-            let nodes = findings.reporting.iter().filter(|_| findings.error.is_none());
+            let nodes = findings.nodes_with_work.iter().filter(|_| findings.error.is_none());
             waiting.extend(nodes.map(|node| round::wait_for(*node, &reason)));
         }
         if let Some(error) = &findings.error {
@@ -146,7 +146,7 @@ impl<'a> StageRunner<'a> {
         }
         self.failures = if findings.error.is_some() { self.failures.saturating_add(1) } else { 0 };
         self.job.report.failed_retries(self.failures);
-        self.was_empty = findings.reporting.is_empty() && findings.error.is_none();
+        self.was_empty = findings.nodes_with_work.is_empty() && findings.error.is_none();
         self.has_skipped |= findings.skipped.count > 0;
         let is_complete = findings.error.is_none() && findings.unscanned.is_empty();
         self.job.update(|progress| {
@@ -157,7 +157,7 @@ impl<'a> StageRunner<'a> {
             if is_complete {
                 progress.remaining = Some(findings.failed);
             }
-            if !findings.reporting.is_empty() {
+            if !findings.nodes_with_work.is_empty() {
                 progress.stage = self.job.goal.stage;
             }
         });

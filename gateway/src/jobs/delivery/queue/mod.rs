@@ -63,7 +63,7 @@ struct Entry<T> {
     /// How many times the entry has failed as a [`Queue::probe`].
     probes: u32,
     rejections: Option<Rejections>,
-    /// The entry was removed from its key's lane, so it no longer blocks later events of that key.
+    /// The entry was removed from its key's queue, so it no longer blocks later events of that key.
     is_detached: bool,
 }
 
@@ -77,14 +77,14 @@ struct Rejections {
 }
 
 /// The entries of one key. `current` is ready, in flight or waiting for a retry.
-struct Lane {
+struct KeyQueue {
     current: Id,
     waiting: BTreeSet<(Stamp, Id)>,
 }
 
 pub(super) struct Queue<T> {
     entries: BTreeMap<Id, Entry<T>>,
-    lanes: BTreeMap<String, Lane>,
+    key_queues: BTreeMap<String, KeyQueue>,
     /// Entries that can be sent for the first time.
     ready: BTreeSet<Id>,
     retries: BTreeSet<(Duration, Id)>,
@@ -106,7 +106,7 @@ impl<T> Queue<T> {
     pub(super) fn new() -> Self {
         Self {
             entries: BTreeMap::new(),
-            lanes: BTreeMap::new(),
+            key_queues: BTreeMap::new(),
             ready: BTreeSet::new(),
             retries: BTreeSet::new(),
             next_id: 0,
@@ -131,7 +131,7 @@ impl<T> Queue<T> {
         if entry.is_detached {
             Some(entry)
         } else {
-            self.entries.get(&self.lanes.get(&entry.position.key)?.current)
+            self.entries.get(&self.key_queues.get(&entry.position.key)?.current)
         }
     }
 
@@ -152,7 +152,7 @@ impl<T> Queue<T> {
         self.failing > 0
     }
 
-    /// The highest cursor that passes no undelivered entry. `None` if the queue is empty.
+    /// The cursor just before the oldest undelivered entry. `None` if the queue is empty.
     pub(super) fn cursor(&self) -> Option<Cursor> {
         self.entries.values().next().map(|oldest| oldest.position.before)
     }
@@ -167,18 +167,18 @@ impl<T> Queue<T> {
     pub(super) fn push(&mut self, position: Position, item: T) {
         let (id, stamp) = (self.next_id, position.stamp);
         self.next_id += 1;
-        if let Some(lane) = self.lanes.get_mut(&position.key) {
-            let current = self.entries.get(&lane.current).map_or(stamp, |entry| entry.position.stamp);
+        if let Some(key_queue) = self.key_queues.get_mut(&position.key) {
+            let current = self.entries.get(&key_queue.current).map_or(stamp, |entry| entry.position.stamp);
             // The feed can list writes out of order. Send the earlier write first, unless the later one was already sent.
-            if stamp < current && self.ready.remove(&lane.current) {
-                lane.waiting.insert((current, lane.current));
-                lane.current = id;
+            if stamp < current && self.ready.remove(&key_queue.current) {
+                key_queue.waiting.insert((current, key_queue.current));
+                key_queue.current = id;
                 self.ready.insert(id);
             } else {
-                lane.waiting.insert((stamp, id));
+                key_queue.waiting.insert((stamp, id));
             }
         } else {
-            self.lanes.insert(position.key.clone(), Lane { current: id, waiting: BTreeSet::new() });
+            self.key_queues.insert(position.key.clone(), KeyQueue { current: id, waiting: BTreeSet::new() });
             self.ready.insert(id);
         }
         let entry = Entry {
@@ -233,7 +233,7 @@ impl<T> Queue<T> {
         self.last_accepted =
             self.last_accepted.max(self.entries.get(&id).and_then(|entry| entry.request).unwrap_or(0));
         // After a successful probe, retry the rejected event at once to decide whether it still blocks its key.
-        if let Some(current) = self.waits_for(id)
+        if let Some(current) = self.blocked_by(id)
             && let Some(entry) = self.entries.get(&current)
             && self.retries.remove(&(entry.retry_at, current))
         {
@@ -250,7 +250,7 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn failed(&mut self, id: Id, failure: Failure, now: Duration, random: u64) {
-        let is_probe = self.waits_for(id).is_some();
+        let is_probe = self.blocked_by(id).is_some();
         // The entry is gone if an operator skipped it while its request was in flight.
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.request = None;
@@ -296,16 +296,16 @@ impl<T> Queue<T> {
         let key = entry.position.key.clone();
         if rejections.is_poison {
             entry.is_detached = true;
-            self.advance_lane(&key);
-        } else if let Some(lane) = self.lanes.get(&key) {
-            let waiting = lane.waiting.iter().filter_map(|(_, id)| self.entries.get_key_value(id));
+            self.advance_key_queue(&key);
+        } else if let Some(key_queue) = self.key_queues.get(&key) {
+            let waiting = key_queue.waiting.iter().filter_map(|(_, id)| self.entries.get_key_value(id));
             let least_probed =
                 waiting.filter(|(_, entry)| entry.request.is_none()).min_by_key(|(_, entry)| entry.probes);
             self.probe = least_probed.map(|(id, _)| *id).or(self.probe);
         }
     }
 
-    /// Whether to give up an entry that has just been rejected, with [`Queue::remove`].
+    /// Whether the caller should drop an entry that has just been rejected, by calling [`Queue::remove`].
     pub(super) fn should_drop(&self, id: Id, now: Duration) -> bool {
         let limit = if self.next_id - id < WINDOW { DROP_AFTER } else { DROP_AFTER_IF_BUSY };
         let rejections = self.entries.get(&id).and_then(|entry| entry.rejections.as_ref());
@@ -314,9 +314,9 @@ impl<T> Queue<T> {
     }
 
     /// The entry of the same key that blocks entry `id`, if any.
-    fn waits_for(&self, id: Id) -> Option<Id> {
+    fn blocked_by(&self, id: Id) -> Option<Id> {
         let entry = self.entries.get(&id).filter(|entry| !entry.is_detached)?;
-        self.lanes.get(&entry.position.key).map(|lane| lane.current).filter(|current| *current != id)
+        self.key_queues.get(&entry.position.key).map(|key_queue| key_queue.current).filter(|current| *current != id)
     }
 
     /// Drops the entries that `cursor` has passed.
@@ -341,22 +341,22 @@ impl<T> Queue<T> {
         self.ready.remove(&id);
         self.probe.take_if(|probe| *probe == id);
         self.retries.remove(&(retry_at, id));
-        let Some(lane) = self.lanes.get_mut(&position.key) else { return };
-        if lane.current == id {
-            self.advance_lane(&position.key);
+        let Some(key_queue) = self.key_queues.get_mut(&position.key) else { return };
+        if key_queue.current == id {
+            self.advance_key_queue(&position.key);
         } else {
-            lane.waiting.remove(&(position.stamp, id));
+            key_queue.waiting.remove(&(position.stamp, id));
         }
     }
 
     /// Replaces a key's current entry with its next one.
-    fn advance_lane(&mut self, key: &str) {
-        let Some(lane) = self.lanes.get_mut(key) else { return };
-        let Some((_, next)) = lane.waiting.pop_first() else {
-            self.lanes.remove(key);
+    fn advance_key_queue(&mut self, key: &str) {
+        let Some(key_queue) = self.key_queues.get_mut(key) else { return };
+        let Some((_, next)) = key_queue.waiting.pop_first() else {
+            self.key_queues.remove(key);
             return;
         };
-        lane.current = next;
+        key_queue.current = next;
         self.probe.take_if(|probe| self.entries.get(probe).is_none_or(|entry| entry.position.key == key));
         // The next entry may already be in flight as a probe, and must not be sent twice.
         if self.entries.get(&next).is_some_and(|entry| entry.request.is_none()) {

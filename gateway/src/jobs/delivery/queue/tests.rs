@@ -33,11 +33,11 @@ fn a_key_has_one_event_in_flight_in_the_order_of_sequencers() {
         queue.succeeded(id);
         assert_eq!(queue.cursor(), date.map(cursor));
     }
-    assert!(queue.lanes.is_empty());
+    assert!(queue.key_queues.is_empty());
 }
 
 #[test]
-fn other_keys_pass_a_failing_event_up_to_the_window_and_the_cursor_does_not() {
+fn failing_event_blocks_the_cursor_while_other_keys_continue_up_to_the_window() {
     let mut queue = queue_of(&["failing"]);
     assert_eq!(queue.take(START), Some(0));
     queue.failed(0, Failure::Unavailable, START, 0);
@@ -144,7 +144,7 @@ fn rejected_events_release_their_key_and_are_dropped_only_while_others_are_accep
 }
 
 #[test]
-fn a_rejected_event_does_not_close_the_window() {
+fn rejected_event_does_not_stop_the_queue_from_accepting_events() {
     let (mut queue, mut receiver) = (queue_of(&["rejected"]), Receiver::default());
     for minute in 0..70 {
         for _ in 0..WINDOW / 20 {

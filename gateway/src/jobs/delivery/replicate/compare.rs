@@ -111,15 +111,15 @@ impl Replicator<'_> {
         let next = match position {
             Position::Replica { prefix, token } => {
                 let (mut extra, token) = scan.only_remote(token.clone()).await?;
-                extra.retain(|theirs| {
-                    replica.follows_deletions(&theirs.key) && !theirs.key.ends_with(PROBE_NAME)
+                extra.retain(|remote_object| {
+                    replica.follows_deletions(&remote_object.key) && !remote_object.key.ends_with(PROBE_NAME)
                 });
                 let (no_events, mut lookups) = (Evidence::default(), Vec::new());
-                for theirs in &extra {
-                    lookups.push(replica.is_superseded(&theirs.key, None, &theirs.version, &no_events));
+                for remote_object in &extra {
+                    lookups.push(replica.is_superseded(&remote_object.key, None, &remote_object.version, &no_events));
                 }
                 let deleted = extra.iter().zip(all(lookups).await?).filter(|(_, is_deleted)| *is_deleted);
-                jobs.extend(deleted.map(|(theirs, _)| (theirs.key.clone(), Job::default())));
+                jobs.extend(deleted.map(|(remote_object, _)| (remote_object.key.clone(), Job::default())));
                 if let Some(token) = &token {
                     pass.tokens.follow((*prefix, token.clone()))?;
                 }
@@ -131,13 +131,13 @@ impl Replicator<'_> {
                 let (listed, next_remote_page) = scan.counterparts(after.as_deref()).await?;
                 pass.progress.objects += objects.len() as u64;
                 let mut differing = Vec::new();
-                for ours in objects {
-                    let theirs = listed.get(&ours.key);
-                    let looks_equal = theirs.is_some_and(|theirs| {
-                        (theirs.size, &theirs.etag) == (ours.version.size, &ours.version.etag)
+                for local_object in objects {
+                    let remote_object = listed.get(&local_object.key);
+                    let looks_equal = remote_object.is_some_and(|remote_object| {
+                        (remote_object.size, &remote_object.etag) == (local_object.version.size, &local_object.version.etag)
                     });
                     if !looks_equal {
-                        differing.push((ours.key.clone(), ours.version.etag));
+                        differing.push((local_object.key.clone(), local_object.version.etag));
                     }
                     // Queue even keys that look equal, because listings show neither metadata nor tags. Only the weekly comparison skips
                     // them, since it can assume that no event was missed.
@@ -145,11 +145,11 @@ impl Replicator<'_> {
                         // Only a first copy treats an unlisted key as absent from the replica, because MinIO omits some keys from listings.
                         let is_first =
                             matches!(pass.progress.reason, Reason::FirstCopy | Reason::ReplicaLost);
-                        let is_new = is_first && theirs.is_none() && next_remote_page.is_none();
-                        jobs.push((ours.key, Job { is_new, ..Job::default() }));
+                        let is_new = is_first && remote_object.is_none() && next_remote_page.is_none();
+                        jobs.push((local_object.key, Job { is_new, ..Job::default() }));
                     }
                 }
-                // Journal these uploads: one may finish after a client's next change, and a new worker must recognize it as stale.
+                // Journal these uploads, so that a new worker can recognize a stale copy if an upload finishes after a client changes the key.
                 replica.copier.journal.add_queued(&differing).await?;
                 position.advance(last, &prefixes)
             }

@@ -7,7 +7,7 @@
 //! 2. The copy has the `ETag` of an earlier local write, which a later change has replaced.
 //! 3. A client's change is dated after the copy's upload. Only this depends on clocks.
 //!
-//! An event from before the worker started is a *replay*. It may have come back with restored metadata, so only its date counts.
+//! An event from before the worker started is a *replay*. It may come from restored metadata, so it never satisfies rule 1.
 
 use crate::data::VersionName;
 use hayloft_common::schema::feed::{Cause, ChangeKind, Event};
@@ -122,21 +122,21 @@ impl Evidence {
     /// Whether a client has superseded the copy with this `ETag` and date.
     pub(super) fn supersedes(
         &self,
-        ours: &LocalKey<'_>,
+        local_key: &LocalKey<'_>,
         (etag, uploaded_ms): (&str, u64),
         now_ms: u64,
     ) -> bool {
         // Ignore evidence from before the last purge. The purge may have removed a later version, of which the replica has the only copy.
-        let is_after_purge = |micros: u64| ours.last_purge.is_none_or(|purge| purge.micros < micros);
-        let was_newest = |(micros, _): &(u64, EventTime)| Some(*micros) > ours.newest_version;
+        let is_after_purge = |micros: u64| local_key.last_purge.is_none_or(|purge| purge.micros < micros);
+        let was_newest = |(micros, _): &(u64, EventTime)| Some(*micros) > local_key.newest_version;
         let removed_version = self.removed.filter(was_newest).filter(|(created, _)| is_after_purge(*created));
-        let null = self.removed_current_null.filter(was_newest).filter(|_| ours.last_purge.is_none());
+        let null = self.removed_current_null.filter(was_newest).filter(|_| local_key.last_purge.is_none());
         let removal = removed_version.max(null);
-        let events = [self.cause_of(ours.etag), removal.map(|(_, time)| time)].into_iter().flatten();
-        let is_replaced = |written: &Stamp| Some(*written) < ours.stamp && is_after_purge(written.micros);
+        let events = [self.cause_of(local_key.etag), removal.map(|(_, time)| time)].into_iter().flatten();
+        let is_replaced = |written: &Stamp| Some(*written) < local_key.stamp && is_after_purge(written.micros);
         // Round down to seconds, the precision of HEAD, so that dates from HEAD and from listings lead to the same decision.
         let after_upload = uploaded_ms / 1000 * 1000..=now_ms + CLOCK_TOLERANCE_MS;
-        let mut dates = events.clone().map(|time| time.time_ms).chain(ours.changed_ms);
+        let mut dates = events.clone().map(|time| time.time_ms).chain(local_key.changed_ms);
         events.clone().any(|time| !time.is_replay)
             || self.etags.get(etag).is_some_and(is_replaced)
             || dates.any(|ms| after_upload.contains(&ms) && is_after_purge(ms * 1000))
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn without_events_only_a_plausible_later_date_supersedes_a_copy() {
-        for (ours, expected) in [
+        for (local_key, expected) in [
             (written(60_000), true),
             (written(40_000), false),
             (written(NOW_MS + 2 * CLOCK_TOLERANCE_MS), false),
@@ -181,18 +181,18 @@ mod tests {
             (LocalKey { last_purge: Some(stamp(70_000)), ..written(60_000) }, false),
             (LocalKey { last_purge: Some(stamp(55_000)), ..written(60_000) }, true),
         ] {
-            assert_eq!(Evidence::default().supersedes(&ours, COPY, NOW_MS), expected, "{ours:?}");
+            assert_eq!(Evidence::default().supersedes(&local_key, COPY, NOW_MS), expected, "{ours:?}");
         }
     }
 
     #[test]
-    fn an_event_counts_only_for_its_own_result_and_a_replay_only_by_its_date() {
-        for ours in [written(40_000), LocalKey::default()] {
-            let supersedes = |evidence: Evidence| evidence.supersedes(&ours, COPY, NOW_MS);
-            assert!(supersedes(event(ours.etag, 40_000, false)));
+    fn event_must_match_the_local_state_and_a_replay_must_be_newer_than_the_copy() {
+        for local_key in [written(40_000), LocalKey::default()] {
+            let supersedes = |evidence: Evidence| evidence.supersedes(&local_key, COPY, NOW_MS);
+            assert!(supersedes(event(local_key.etag, 40_000, false)));
             assert!(!supersedes(event(Some("lost"), 60_000, false)));
-            assert!(!supersedes(event(ours.etag, 40_000, true)));
-            assert!(supersedes(event(ours.etag, 60_000, true)));
+            assert!(!supersedes(event(local_key.etag, 40_000, true)));
+            assert!(supersedes(event(local_key.etag, 60_000, true)));
         }
     }
 

@@ -88,7 +88,7 @@ async fn is_replicated_or_exempt(
     if copier.head(key).await?.is_some_and(|head| head.verified_key().is_err()) {
         return Ok(true);
     }
-    let Some(theirs) = copier.remote.head(key, None).await? else { return Ok(false) };
+    let Some(remote_object) = copier.remote.head(key, None).await? else { return Ok(false) };
     // Check that the replica also lists the key, because a restore finds only listed keys. MinIO hides `a/b` while it has an object `a`.
     for (end, _) in key.match_indices('/').filter(|(end, _)| *end > 0) {
         let (parent, folder) = (&key[..end], &key[..=end]);
@@ -99,5 +99,5 @@ async fn is_replicated_or_exempt(
             }
         }
     }
-    copier.is_same(key, version, &theirs.head.version).await
+    copier.is_same(key, version, &remote_object.head.version).await
 }

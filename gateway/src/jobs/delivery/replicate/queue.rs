@@ -15,12 +15,12 @@ const CONCURRENCY: usize = 16;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_mins(1);
 /// A key is abandoned after it has failed this often while other keys were written: the store works, but not for this key.
-const MAX_STRIKES: u32 = 3;
+const MAX_ISOLATED_FAILURES: u32 = 3;
 
 /// The work for one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Job {
-    /// The versions that events have named, in the order of their writes.
+    /// The versions referenced by the job's events, in write order.
     pub(super) versions: BTreeMap<Stamp, VersionName>,
     /// An event or a listing says that the replica lacks the current object.
     pub(super) is_new: bool,
@@ -48,7 +48,7 @@ struct Entry {
     /// The feed position pinned by the key's previous job. A new worker needs that job's events to recognize the copy it wrote.
     previous: Option<(u16, Cursor)>,
     failures: u32,
-    strikes: u32,
+    isolated_failures: u32,
     /// [`Queue::writes`] when the key last failed.
     writes_at_failure: Option<u64>,
     error: Option<String>,
@@ -67,7 +67,7 @@ pub(super) struct Queue {
     /// The keys that have a waiting job and no running one, by the time from which it may run.
     due: BTreeSet<(Duration, String)>,
     running: usize,
-    /// Jobs that have changed the replica.
+    /// The number of jobs that have written to the replica.
     writes: u64,
     consecutive_failures: usize,
     paused_until: Duration,
@@ -121,8 +121,8 @@ impl Queue {
     pub(super) fn fail(&mut self, key: &str, remaining: Job, error: String, now: Duration) -> Retry {
         let entry = self.entries.entry(key.to_owned()).or_default();
         let before = entry.writes_at_failure.replace(self.writes);
-        entry.strikes += u32::from(before.is_some_and(|before| before < self.writes));
-        if entry.strikes == MAX_STRIKES {
+        entry.isolated_failures += u32::from(before.is_some_and(|before| before < self.writes));
+        if entry.isolated_failures == MAX_ISOLATED_FAILURES {
             self.finish(key, false, now);
             return Retry::Abandoned;
         }
@@ -237,10 +237,10 @@ mod tests {
     fn a_key_that_fails_while_others_succeed_is_given_up() {
         let mut queue = Queue::default();
         queue.add("bad".into(), event(1), ZERO);
-        for round in 0..=MAX_STRIKES {
+        for round in 0..=MAX_ISOLATED_FAILURES {
             let now = MAX_RETRY * round;
             let (key, job) = queue.start(now).unwrap();
-            let expected = if round == MAX_STRIKES { Retry::Abandoned } else { Retry::Later };
+            let expected = if round == MAX_ISOLATED_FAILURES { Retry::Abandoned } else { Retry::Later };
             assert_eq!(queue.fail(&key, job, "no".into(), now), expected);
             queue.add("good".into(), event(2), now);
             assert_eq!(queue.start(now).unwrap().0, "good");

@@ -58,18 +58,18 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
     Ok(head.version.size)
 }
 
-/// Opens the replica's copy of the local version `ours`. Tries the replica's current object first, then its noncurrent versions.
-async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Download, DomainError> {
+/// Opens the replica's copy of the local version `local_object`. Tries the replica's current object first, then its noncurrent versions.
+async fn open_copy(copier: &Copier, key: &str, local_object: &ObjectHead) -> Result<Download, DomainError> {
     let is_copy = |Download { remote_head, .. }: &Download| {
-        remote_head.head.version.etag == ours.version.etag || original_etag(remote_head) == ours.version.etag
+        remote_head.head.version.etag == local_object.version.etag || original_etag(remote_head) == local_object.version.etag
     };
     if let Some(current) = copier.remote.open(key, None, None).await?.filter(is_copy) {
         return Ok(current);
     }
-    for theirs in history_of(&*copier.remote, key).await? {
-        if !theirs.is_latest
-            && theirs.version.size == ours.version.size
-            && let Some(old) = copier.remote.open(key, theirs.id.as_deref(), None).await?.filter(is_copy)
+    for remote_object in history_of(&*copier.remote, key).await? {
+        if !remote_object.is_latest
+            && remote_object.version.size == local_object.version.size
+            && let Some(old) = copier.remote.open(key, remote_object.id.as_deref(), None).await?.filter(is_copy)
         {
             return Ok(old);
         }
@@ -90,14 +90,14 @@ impl ImportGuard for Unguarded {
 /// Restores the replica's current object into the bucket. It keeps its original `ETag`, so that replication does not upload it again.
 async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError> {
     let Replica { gateway, copier, .. } = replica;
-    let ours = copier.head(key).await?;
+    let local_object = copier.head(key).await?;
     let Download { remote_head, body, .. } =
         copier.remote.open(key, None, None).await?.ok_or_else(|| DomainError::invalid_argument(NO_COPY))?;
-    let theirs = &remote_head.head.version;
+    let remote_object = &remote_head.head.version;
     if replica.rules.for_key(key).is_none() {
         return Err(DomainError::invalid_argument("the bucket's rules do not replicate this key"));
     }
-    if replica.is_superseded(key, ours.as_ref(), theirs, &Evidence::default()).await? {
+    if replica.is_superseded(key, local_object.as_ref(), remote_object, &Evidence::default()).await? {
         return Err(DomainError::invalid_argument("a client has replaced or deleted it since it was copied"));
     }
     let mut metadata = remote_head.head.metadata().clone();
@@ -109,12 +109,12 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let object_lock = gateway.control.setting::<ObjectLock>(&copier.bucket).await?;
     let retention = object_lock.and_then(|setting| setting.retention(gateway.env().wall_millis()));
     metadata.set_lock(Lock { retention, legal_hold: None });
-    let checks = body_checks(theirs.size, remote_head.md5);
+    let checks = body_checks(remote_object.size, remote_head.md5);
     let put = PutObject { bucket: copier.bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
-    let import = Import { etag, modified_ms: theirs.modified_ms, guard: Arc::new(Unguarded) };
-    let unchanged = ours.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));
+    let import = Import { etag, modified_ms: remote_object.modified_ms, guard: Arc::new(Unguarded) };
+    let unchanged = local_object.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));
     copier.objects.put_as(put, Some(import), Some(unchanged.into()), false, body_of(body)).await?;
-    Ok(theirs.size)
+    Ok(remote_object.size)
 }
 
 /// The `ETag` that a copy's object had in this bucket.
@@ -126,17 +126,17 @@ fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {
     BodyChecks { length: Some(size), md5, is_internal: true, ..BodyChecks::default() }
 }
 
-/// The body fails at its last piece if it does not have the expected `ETag`.
+/// Wraps `content` in a body that fails at the last chunk if the multipart `ETag` does not match.
 fn with_etag_check(content: Content, mut etag: Option<MultipartEtag>) -> Body {
-    let pieces = body_of(content).map(move |piece| {
-        let piece = piece?;
-        if etag.as_mut().is_none_or(|etag| etag.update(&piece)) {
-            Ok(piece)
+    let chunks = body_of(content).map(move |chunk| {
+        let chunk = chunk?;
+        if etag.as_mut().is_none_or(|etag| etag.update(&chunk)) {
+            Ok(chunk)
         } else {
             Err(BodyError { fault: BodyFault::Incomplete, reason: CORRUPT.into() })
         }
     });
-    pieces.boxed()
+    chunks.boxed()
 }
 
 /// Recomputes the `ETag` of a multipart object.

@@ -54,25 +54,24 @@ impl Replica {
         self.rules.for_key(key) == Some(Replicated::WritesAndDeletions)
     }
 
-    /// Whether the replica's object `theirs` is outdated because a client replaced it with the local object `ours`, or deleted the key
+    /// Whether the replica's object `remote_object` is outdated because a client replaced it with the local object `local_object`, or deleted the key
     /// under the current rules.
     pub(super) async fn is_superseded(
         &self,
         key: &str,
-        ours: Option<&ObjectHead>,
-        theirs: &ObjectVersion,
+        local_object: Option<&ObjectHead>,
+        remote_object: &ObjectVersion,
         evidence: &Evidence,
     ) -> Result<bool, DomainError> {
         let Copier { objects, bucket, .. } = &self.copier;
-        let (stamp, newest) = if let Some(head) = ours {
+        let (stamp, newest) = if let Some(head) = local_object {
             (Some(head.stamp), Some(head.version.clone()))
         } else {
             let row = objects.row(Consistency::Plain, bucket, key).await?;
             let versions = versions_of(objects, bucket, [key.to_owned()].into()).await?;
             (row.map(|row| row.stamp), versions.into_values().flatten().next().map(|entry| entry.version))
         };
-        // Read the settings after the object rows. A purge records itself in the settings before it changes rows, so this order cannot miss
-        // one.
+        // Read the settings after the object rows. A purge records itself in the settings before it changes rows, so no purge is missed.
         let settings = self.gateway.control.read_settings(bucket.id()).await?;
         let (last_purge, versioning) = (last_purge(&settings, key), settings.versioning_mode()?);
         // The tombstone's timestamp gives the deletion time only in an unversioned bucket. With versioning, deleting any old version
@@ -81,14 +80,14 @@ impl Replica {
         let changed_ms =
             newest.as_ref().map(|version| version.modified_ms).or(tombstone.map(|stamp| stamp.micros / 1000));
         let local = LocalKey {
-            etag: ours.map(|head| head.version.etag.as_str()),
+            etag: local_object.map(|head| head.version.etag.as_str()),
             stamp,
-            changed_ms: changed_ms.filter(|ms| ours.is_some() || *ms >= rules_id(&settings).0 / 1000),
-            // An id without a date belongs to a version `null` that has never been noncurrent, so all other versions are older.
+            changed_ms: changed_ms.filter(|ms| local_object.is_some() || *ms >= rules_id(&settings).0 / 1000),
+            // An id without a timestamp belongs to a null version that has never been noncurrent, so all other versions are older.
             newest_version: newest.map(|version| version.id.created_micros().unwrap_or(u64::MAX)),
             last_purge,
         };
-        let copy = (theirs.etag.as_str(), theirs.modified_ms);
+        let copy = (remote_object.etag.as_str(), remote_object.modified_ms);
         if self.planted.has(PlantedBug::ReplicaFollowsLoss)
             || evidence.supersedes(&local, copy, self.gateway.env().wall_millis())
         {

@@ -1,4 +1,4 @@
-//! Replicates one key: first the versions that events have named, then whatever the key holds now.
+//! Replicates one key: first the versions referenced by its events, then its current state.
 //!
 //! During a lease handover, two gateways may upload the same key concurrently, and the older object may arrive last. Only the gateway that
 //! sent the older object can detect this. So after each write to the replica, a job reads the local key again (the *second read*), and
@@ -19,13 +19,13 @@ use tokio::time::sleep;
 
 /// An object above this size is looked up in the replica before it is sent, so that a duplicate event does not cause a second large upload.
 const MAX_SIZE_WITHOUT_LOOKUP: u64 = 8 << 20;
-/// If a key is still changing after this many rounds, the events of those changes replicate it.
+/// If a key is still changing after this many rounds, the job ends. The events of those changes queue another job.
 const MAX_ROUNDS: usize = 3;
 /// How often, and at what interval, a job looks for the event of a change that it has noticed.
 const EVENT_CHECKS: u32 = 30;
 const EVENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The attempt limit for the second read. It covers a short outage, because the gateway may lose its lease and never retry the job.
-const SECOND_READS: u32 = 60;
+const SECOND_READ_ATTEMPTS: u32 = 60;
 const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const LEADING_SLASH: &str =
     "the key begins with a slash, which other stores may drop: rename the object";
@@ -104,9 +104,9 @@ impl Replica {
             // The current object is tried once more below, and reported under its key.
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
         } else if !has_versions && (is_new || job.evidence.last_etag().is_some()) {
-            let theirs = self.copier.remote.head(key, None).await?;
-            let was_sent = theirs
-                .is_some_and(|theirs| Some(theirs.head.version.etag.as_str()) == job.evidence.last_etag());
+            let remote_object = self.copier.remote.head(key, None).await?;
+            let was_sent = remote_object
+                .is_some_and(|remote_object| Some(remote_object.head.version.etag.as_str()) == job.evidence.last_etag());
             progress.vanished += u64::from(!was_sent);
         }
         progress.is_outdated = last.is_some() && current.is_some();
@@ -123,10 +123,10 @@ impl Replica {
 
     /// Whether the replica holds the only copy of an object that was lost locally. Resending older versions would overwrite that copy.
     async fn has_only_copy(&self, key: &str, evidence: &Evidence) -> Result<bool, DomainError> {
-        let Some(theirs) = self.copier.remote.head(key, None).await? else { return Ok(false) };
-        let (ours, theirs) = (self.read(key, false).await?, theirs.head.version);
-        if let Some(head) = &ours
-            && self.copier.is_same(key, &head.version, &theirs).await?
+        let Some(remote_object) = self.copier.remote.head(key, None).await? else { return Ok(false) };
+        let (local_object, remote_object) = (self.read(key, false).await?, remote_object.head.version);
+        if let Some(head) = &local_object
+            && self.copier.is_same(key, &head.version, &remote_object).await?
         {
             // Read the whole local object, so that the job fails if one of its blocks is lost.
             let mut content =
@@ -134,7 +134,7 @@ impl Replica {
             while content.try_next().await?.is_some() {}
             return Ok(false);
         }
-        Ok(!self.is_superseded(key, ours.as_ref(), &theirs, evidence).await?)
+        Ok(!self.is_superseded(key, local_object.as_ref(), &remote_object, evidence).await?)
     }
 
     /// Replaces an outdated object that a job has written, after its worker has ended.
@@ -148,7 +148,7 @@ impl Replica {
         self.converge(key, None, false, sent, &mut progress, worker).await
     }
 
-    /// Sends the key's current object until it stops changing. `current` is read again first if `progress` is outdated.
+    /// Sends the key's current object until it stops changing. `current` is read again first if `progress.is_outdated` is set.
     async fn converge(
         &self,
         key: &str,
@@ -160,7 +160,7 @@ impl Replica {
     ) -> Result<(), DomainError> {
         for _ in 0..MAX_ROUNDS {
             if progress.is_outdated {
-                if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(worker, key).await {
+                if self.planted.has(PlantedBug::NoSecondRead) || wait_for_successor(worker, key).await {
                     return Ok(());
                 }
                 current = self.read(key, true).await?;
@@ -171,7 +171,7 @@ impl Replica {
             let Some(update) = update.transpose() else {
                 // The copy differs with no evidence of a client's change. Wait briefly, because the event of a very recent change may still
                 // arrive.
-                if event_arrives(worker, key).await {
+                if wait_for_successor(worker, key).await {
                     return Ok(());
                 }
                 (progress.is_outdated, progress.is_extra) = (false, current.is_none());
@@ -243,14 +243,14 @@ impl Replica {
         evidence: &Evidence,
     ) -> Result<Option<Update>, DomainError> {
         let copier = &self.copier;
-        let is_explained = evidence.explains(current.map(|head| head.version.etag.as_str()));
+        let matches_live_event = evidence.explains(current.map(|head| head.version.etag.as_str()));
         let may_delete = || async {
-            let Some(theirs) = copier.remote.head(key, None).await? else { return Ok(true) };
-            self.is_superseded(key, current, &theirs.head.version, evidence).await
+            let Some(remote_object) = copier.remote.head(key, None).await? else { return Ok(true) };
+            self.is_superseded(key, current, &remote_object.head.version, evidence).await
         };
         let update = match current {
             None if !self.follows_deletions(key) => Update::Nothing,
-            None if is_explained || may_delete().await? => copier.delete(key).await?,
+            None if matches_live_event || may_delete().await? => copier.delete(key).await?,
             None => return Ok(None),
             Some(head)
                 if is_new
@@ -259,39 +259,39 @@ impl Replica {
             {
                 copier.send(key, head).await?
             }
-            Some(head) if is_explained || head.verified_key().is_err() => copier.update(key, head).await?,
+            Some(head) if matches_live_event || head.verified_key().is_err() => copier.update(key, head).await?,
             Some(head) => return self.update_if_outdated(key, head, evidence).await,
         };
         Ok(Some(update))
     }
 
-    /// As [`Replica::update`], for an object that no recent event explains.
+    /// As [`Replica::update`], for an object that matches no event seen while this worker ran.
     async fn update_if_outdated(
         &self,
         key: &str,
-        ours: &ObjectHead,
+        local_object: &ObjectHead,
         evidence: &Evidence,
     ) -> Result<Option<Update>, DomainError> {
         let copier = &self.copier;
         let Some(copy) = copier.remote.head(key, None).await? else {
-            return copier.send(key, ours).await.map(Some);
+            return copier.send(key, local_object).await.map(Some);
         };
-        let theirs = &copy.head.version;
-        let is_outdated = match copier.difference(key, ours, &copy).await? {
+        let remote_object = &copy.head.version;
+        let is_outdated = match copier.difference(key, local_object, &copy).await? {
             None => return Ok(Some(Update::Nothing)),
             Some(Difference::Content | Difference::Header(_)) => {
-                self.is_superseded(key, Some(ours), theirs, evidence).await?
+                self.is_superseded(key, Some(local_object), remote_object, evidence).await?
             }
             // Tags have no timestamp of their own, so use the timestamp of the object's row.
-            Some(Difference::Tags) => evidence.has_new_tags || theirs.modified_ms <= ours.stamp.micros / 1000,
+            Some(Difference::Tags) => evidence.has_new_tags || remote_object.modified_ms <= local_object.stamp.micros / 1000,
             Some(Difference::NotKept(_)) => true,
         };
-        if is_outdated { copier.update_copy(key, ours, &copy).await.map(Some) } else { Ok(None) }
+        if is_outdated { copier.update_copy(key, local_object, &copy).await.map(Some) } else { Ok(None) }
     }
 
     /// Reads the current object by quorum.
     async fn read(&self, key: &str, is_after_write: bool) -> Result<Option<ObjectHead>, DomainError> {
-        for _ in 1..if is_after_write { SECOND_READS } else { 1 } {
+        for _ in 1..if is_after_write { SECOND_READ_ATTEMPTS } else { 1 } {
             match self.copier.fetch(key).await {
                 Err(DomainError::Unavailable { .. }) => sleep(SECOND_READ_INTERVAL).await,
                 head => return head,
@@ -303,7 +303,7 @@ impl Replica {
 
 /// Waits briefly for a change's event to queue another job for the key, and returns whether it did. Deferring to that job avoids duplicate uploads
 /// and keeps versions in order. A write that was never acknowledged may have no event.
-async fn event_arrives(worker: &impl WorkerHandle, key: &str) -> bool {
+async fn wait_for_successor(worker: &impl WorkerHandle, key: &str) -> bool {
     for _ in 0..EVENT_CHECKS {
         if worker.has_successor(key) {
             return true;

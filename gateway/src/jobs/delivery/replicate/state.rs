@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_that_cannot_be_named_are_retried_by_a_comparison() {
+    fn failures_beyond_the_list_limit_are_retried_by_a_comparison() {
         let mut state = compared();
         for number in 0..MAX_LISTED_FAILURES {
             state.add_failure(&format!("{number}"), "403");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_fits_a_setting_whatever_the_keys() {
+    fn worst_case_record_is_within_the_setting_size_limit() {
         let mut state = compared();
         for number in 0..100 {
             state.add_failure(&format!("{number}{}", "\u{1}".repeat(1020)), &"\u{1}".repeat(9999));

@@ -76,7 +76,7 @@ impl Verifier {
         let mut work = Vec::new();
         for entry in &objects {
             work.push(async move {
-                if is_local { self.object(&entry.key).await } else { self.only_in_replica(entry).await }
+                if is_local { self.verify_object(&entry.key).await } else { self.only_in_replica(entry).await }
             });
         }
         let mut verdicts = all(work).await?;
@@ -138,19 +138,19 @@ impl Verifier {
         })
     }
 
-    async fn different(
+    async fn classify_difference(
         &self,
         key: &str,
-        ours: &ObjectHead,
-        theirs: &RemoteHead,
+        local_object: &ObjectHead,
+        remote_object: &RemoteHead,
         detail: String,
     ) -> Result<Verdict, DomainError> {
         let is_older =
-            self.replica.is_superseded(key, Some(ours), &theirs.head.version, &Evidence::default()).await?;
+            self.replica.is_superseded(key, Some(local_object), &remote_object.head.version, &Evidence::default()).await?;
         Ok(if is_older { Verdict::Different(detail) } else { Verdict::Newer(detail) })
     }
 
-    async fn object(&self, key: &str) -> Result<Verdict, DomainError> {
+    async fn verify_object(&self, key: &str) -> Result<Verdict, DomainError> {
         let Some(head) = self.replica.copier.head(key).await? else { return Ok(Verdict::Changed) };
         if matches!(head.verified_key(), Err(DomainError::CustomerKeyMissing)) {
             return Ok(Verdict::CustomerKey);
@@ -171,10 +171,10 @@ impl Verifier {
                 None => Verdict::Same,
                 Some(Difference::NotKept(warning)) => Verdict::Warning(warning),
                 Some(Difference::Content) => {
-                    self.different(key, &head, &copy, "the size or the ETag differs".into()).await?
+                    self.classify_difference(key, &head, &copy, "the size or the ETag differs".into()).await?
                 }
                 Some(Difference::Header(name)) => {
-                    self.different(key, &head, &copy, format!("the header {name} differs")).await?
+                    self.classify_difference(key, &head, &copy, format!("the header {name} differs")).await?
                 }
                 Some(Difference::Tags) => Verdict::Different("the tags differ".into()),
             })

@@ -83,7 +83,7 @@ struct Saved {
     cursors: Vec<Cursor>,
 }
 
-/// Whether the worker still follows the stored rules and state.
+/// Whether the worker's rules and state still match the stored ones.
 #[derive(PartialEq, Eq)]
 enum Freshness {
     Current,
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_rules_ask_for_becomes_a_job() {
+    fn only_events_that_match_the_rules_become_jobs() {
         let [writes, all] = [false, true].map(|deletes| Replication::new("offsite", "copy", "a/", deletes));
         let mut put = event(ChangeKind::Put, "a/1", None);
         assert!(job_for(&writes, &put).unwrap().is_new);
