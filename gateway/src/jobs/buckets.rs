@@ -34,7 +34,7 @@ pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) ->
     }
 }
 
-/// Visits each bucket that has the setting identified by `setting_id`. Every failure is counted. The last failure is returned as the step's error, unless
+/// Visits each bucket that has the setting `setting_id`. Every failure is counted. The last failure is returned as the step's error, unless
 /// the resulting backoff would delay another bucket's pending work.
 pub(super) async fn for_each<F: Future<Output = DomainResult<Work>>>(
     gateway: &Gateway,

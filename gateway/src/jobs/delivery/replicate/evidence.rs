@@ -181,7 +181,7 @@ mod tests {
             (LocalKey { last_purge: Some(stamp(70_000)), ..written(60_000) }, false),
             (LocalKey { last_purge: Some(stamp(55_000)), ..written(60_000) }, true),
         ] {
-            assert_eq!(Evidence::default().supersedes(&local_key, COPY, NOW_MS), expected, "{ours:?}");
+            assert_eq!(Evidence::default().supersedes(&local_key, COPY, NOW_MS), expected, "{local_key:?}");
         }
     }
 

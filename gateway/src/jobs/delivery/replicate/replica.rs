@@ -54,7 +54,7 @@ impl Replica {
         self.rules.for_key(key) == Some(Replicated::WritesAndDeletions)
     }
 
-    /// Whether the replica's object `remote_object` is outdated because a client replaced it with the local object `local_object`, or deleted the key
+    /// Whether `remote_object` is outdated because a client replaced it with `local_object`, or deleted the key
     /// under the current rules.
     pub(super) async fn is_superseded(
         &self,
