@@ -24,7 +24,7 @@ use std::time::Duration;
 pub const PROBE_NAME: &str = ".hayloft-probe";
 const CONTENT: &[u8] = b"Hayloft wrote this object to test replication. It can be deleted.\n";
 const SIZE: u64 = CONTENT.len() as u64;
-/// The probe's headers: name, value, and what a warning calls them.
+/// The probe's headers: name, value, and the label used in warnings.
 const HEADERS: [(&str, &str, &str); 7] = [
     ("content-type", "text/x-hayloft-probe", "Content types"),
     ("cache-control", "no-store", "Cache-Control headers"),
@@ -93,7 +93,7 @@ fn reason(error: &DomainError) -> String {
     text.chars().take(MAX_REASON).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The HTTP status in the S3 client's description of a refusal.
+/// Parses the HTTP status from the S3 client's error message.
 fn status(error: &DomainError) -> Option<u16> {
     error.to_string().split_once(" answers ")?.1.get(..3)?.parse().ok()
 }
@@ -308,7 +308,7 @@ impl Probe<'_> {
             return Some(format!("The probe {key} was not deleted: {}. {effect}.", reason(&error)));
         }
         // Do not warn if the versioning status cannot be read, because replication itself does not need that permission.
-        if !self.remote.has_versioning().await.is_ok_and(|keeps| keeps) {
+        if !self.remote.has_versioning().await.is_ok_and(|is_versioned| is_versioned) {
             return None;
         }
         let error = self.remove_versions().await.err()?;

@@ -30,7 +30,7 @@ tokio::task_local! {
     static CURRENT: Option<Record>;
 }
 
-/// What the server and the handlers know of a request.
+/// The log fields of a request, filled in by the server and the handlers.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {

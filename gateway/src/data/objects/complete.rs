@@ -4,8 +4,8 @@
 //! bytes ([`version_of`]). The shared prefix lets a request that is retried after a lost response recognize the object
 //! that it created, without a table of completed uploads. The random suffix gives each attempt its own block
 //! references. That is necessary because the references of a failed attempt may be deleted as abandoned, and a deleted
-//! reference never comes back. With versioning enabled the id must encode the version's position instead, so a stored
-//! header names the upload.
+//! reference cannot be recreated. With versioning enabled, the id must encode the order of the key's versions instead, so a stored
+//! header records the upload id.
 //!
 //! 1. The upload, its parts and the current object are read. Concurrently, the blocks of parts that this gateway
 //!    received get references for the new version. These are abandoned if the stored parts turn out to be different.
@@ -13,8 +13,8 @@
 //! 3. One transaction writes the object's row and closes the upload.
 //!
 //! Steps 1 and 3 take one round trip each. Step 2 takes none if all parts came through this gateway and no manifest is
-//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 80 bytes per block. It also stores under-replicated
-//! blocks again, for example because a zone has gone down since a part was uploaded.
+//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 80 bytes per block. Step 2 also stores
+//! under-replicated blocks again, for example because a zone has gone down since a part was uploaded.
 //!
 //! Parts that were stored before the cluster was encrypted are read and stored again before step 3 ([`super::commit`]).
 
@@ -176,7 +176,7 @@ fn checksum_of(
     Ok(Checksum { algorithm, kind, value })
 }
 
-/// Compares the checksum that the client states with the object's. One that can't be compared is refused, never ignored.
+/// Compares the checksum that the client states with the object's. Fails if the object has no checksum of that algorithm.
 fn verify(expected: &ExpectedChecksum, found: Option<&Checksum>, parts: &[PartEntry]) -> DomainResult<()> {
     let Some(found) = found.filter(|found| found.algorithm == expected.algorithm) else {
         return Err(DomainError::UnverifiableChecksum { algorithm: expected.algorithm });
@@ -185,7 +185,7 @@ fn verify(expected: &ExpectedChecksum, found: Option<&Checksum>, parts: &[PartEn
     let matches = match (expected.parts, found.kind) {
         (Some(count), _) => count == parts.len() && expected.value == found.value,
         (None, ChecksumKind::FullObject) => expected.value == found.value,
-        // Without `-N`, clients mean either the composite checksum or the CRC of all bytes.
+        // Without the `-N` part count suffix, clients mean either the composite checksum or the CRC of all bytes.
         (None, ChecksumKind::Composite) => {
             expected.value == found.value || full_object_crc().as_ref() == Some(&expected.value)
         }

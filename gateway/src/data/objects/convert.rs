@@ -1,5 +1,5 @@
-//! Replaces the blocks of an existing version: plain ones by encrypted ones (`common/docs/encryption.md`, "Converting blocks"), or
-//! lost ones from a copy of its content.
+//! Replaces the blocks of an existing version: either to encrypt plaintext blocks (`common/docs/encryption.md`, "Converting blocks"),
+//! or to restore lost blocks from a copy of the content.
 //!
 //! The version keeps its id and everything else that a client can see. The new blocks are referenced under a random `blocks_id`, so
 //! garbage collection treats the swap like an overwrite: it releases the blocks of whichever id the version's row does not have.
@@ -206,12 +206,12 @@ impl Objects {
     pub(crate) async fn reseal(&self, read_at: DualInstant, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
-            let place = placement_hash_of_row(row.table, &row.bytes);
-            let place = place.map_err(|error| DomainError::Damaged { detail: error.to_string() })?;
-            let partition = self.rows.store.partition_of(&place);
-            partitions.entry(partition).or_insert_with(|| (place, Vec::new())).1.push(row);
+            let hash = placement_hash_of_row(row.table, &row.bytes);
+            let hash = hash.map_err(|error| DomainError::Damaged { detail: error.to_string() })?;
+            let partition = self.rows.store.partition_of(&hash);
+            partitions.entry(partition).or_insert_with(|| (hash, Vec::new())).1.push(row);
         }
-        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(read_at, place, rows));
+        let writes = partitions.into_values().map(|(hash, rows)| self.rows.write_back(read_at, hash, rows));
         let writes: Vec<_> = writes.collect();
         all(writes).await.map(drop)
     }

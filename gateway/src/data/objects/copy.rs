@@ -4,8 +4,8 @@
 //! transferred, unless the request asks for a checksum that cannot be derived from the source's. The gateway then reads
 //! the data once to compute it. The copy keeps the source's ETag and part sizes.
 //!
-//! A copy always gets its own block references, even if it overwrites its source. Copying is the only way to move from the coded class to the
-//! standard class, because a reference's class is never lowered. Blocks that are under-replicated for the copy's class are rewritten.
+//! A copy always gets its own block references, even if it overwrites its source. Copying is the only way to move from the erasure-coded class
+//! to the standard class, because a reference's class is never lowered. Blocks that are under-replicated for the copy's class are rewritten.
 //!
 //! A copy that adds, changes or removes a customer key stores all blocks again, and conceals the ETag anew. Plain blocks are also stored
 //! again if the cluster is encrypted.
@@ -70,8 +70,7 @@ impl Objects {
         self.copy_as(source, copy, (metadata, class), customer_key, condition.map(Into::into)).await
     }
 
-    /// Copies a source that is not unlocked, and keeps its encryption mode and its class. With a customer key, the same key unlocks the copy
-    /// too.
+    /// Copies a source without its customer key (SSE-C), keeping its encryption mode and class. The source's key also decrypts the copy.
     pub(super) async fn copy_as_stored(
         &self,
         source: &ObjectHead,
@@ -82,7 +81,7 @@ impl Objects {
         self.copy_as(source, copy, (metadata, source.version.class()), None, None).await
     }
 
-    /// Removes the source's customer key if it is unlocked, and applies `customer_key`.
+    /// Decrypts the source with its customer key, if `unlock` supplied one, and encrypts the copy with `customer_key`, if any.
     async fn copy_as(
         &self,
         source: &ObjectHead,
@@ -167,7 +166,7 @@ impl Objects {
     }
 
     /// Gives `target` the blocks of `source`, with references and manifest rows. In an encrypted cluster, plain blocks are stored again,
-    /// encrypted. `target` must be an id that has no references yet. No customer key is needed, since such blocks are never plain.
+    /// encrypted. `target` must be an id that has no references yet. No customer key is needed, since SSE-C blocks are already encrypted.
     pub(crate) async fn encrypt_version(
         &self,
         source: &ObjectVersion,

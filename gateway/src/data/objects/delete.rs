@@ -39,7 +39,7 @@ fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {
     row_bytes(&object_row(bucket, key, stamp, ObjectState::Tombstone))
 }
 
-/// Replaces the current object by a tombstone, and adds a delete marker above all versions.
+/// Replaces the current object by a tombstone, and adds a delete marker as the latest version.
 struct AddMarker<'a> {
     objects: &'a Objects,
     bucket: &'a Bucket,
@@ -76,7 +76,7 @@ impl Plan for AddMarker<'_> {
             return Ok(Step::Abort(()));
         }
         let null_version_row = objects.null_version_row(bucket, key, versioning, current).await?;
-        // A retry keeps the marker's id for as long as that id sorts above everything else.
+        // A retry keeps the marker's id for as long as that id is newer than every other version of the key.
         let id = match (versioning, self.attempts.last()) {
             (VersioningMode::Enabled, Some((_, id))) if is_in_order(*id, write) => *id,
             (VersioningMode::Enabled, _) => VersionId::versioned(stamp),

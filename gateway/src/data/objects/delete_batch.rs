@@ -128,7 +128,7 @@ impl Objects {
     }
 
     /// The rows of the named versions whose deletion leaves the current object as it is, and that no lock or snapshot can protect.
-    /// They are read under `write`, so no lock can be set on them unnoticed.
+    /// They are read after the prepare phase of `write`, so a lock that is set later causes a write conflict.
     async fn removable(
         &self,
         bucket: &Bucket,

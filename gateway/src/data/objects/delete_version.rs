@@ -46,7 +46,7 @@ enum NotRemoved {
     Refused(DomainError),
 }
 
-/// Deletes one version, and makes the one below it current if it was the latest.
+/// Deletes one version, and if it was the latest, makes the previous version current.
 struct RemoveVersion<'a> {
     objects: &'a Objects,
     bucket: &'a Bucket,
@@ -213,8 +213,8 @@ impl Objects {
         Ok(next.map(|next| object_row(bucket, key, write.stamp(), next.state)))
     }
 
-    /// Checks that a version may be deleted, and builds the rows that delete it. The version was read under `write`, so
-    /// any lock set earlier is seen, and none can be set unnoticed before the attempt commits.
+    /// Checks that a version may be deleted, and builds the rows that delete it. The version was read after the prepare phase
+    /// of `write`, so any lock set earlier is seen, and a lock set later causes a write conflict.
     async fn removal(
         &self,
         bucket: &Bucket,
@@ -243,9 +243,9 @@ impl Objects {
                 // has no object.
                 let next = self.newest_remaining(bucket, key, write, Some(slot)).await?;
                 let next = next.as_ref().and_then(ObjectRow::live);
-                let is_above =
+                let is_newer =
                     |next| version.live().is_some_and(|version| created_at(version) > created_at(next));
-                let is_latest = object.is_some() || is_marker && next.is_none_or(is_above);
+                let is_latest = object.is_some() || is_marker && next.is_none_or(is_newer);
                 let promoted = next.filter(|next| !next.is_marker()).cloned().map(Box::new);
                 (is_latest, promoted.map_or(ObjectState::Tombstone, ObjectState::Live))
             }

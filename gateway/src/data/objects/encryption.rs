@@ -1,7 +1,7 @@
 //! Server-side encryption as requests see it: the mode of an object, its customer key (SSE-C), and its concealed ETag.
 //!
 //! The mode is an entry in the metadata of an object or upload. A request that reads or writes the bytes of an SSE-C object must present the
-//! key that this entry recognizes. Nothing else needs the key. [`crate::data::blocks`] does the encryption itself.
+//! key that matches the entry's `KeyCheck`. Nothing else needs the key. [`crate::data::blocks`] does the encryption itself.
 
 use super::Objects;
 use super::types::{EncryptionStatus, ObjectHead};

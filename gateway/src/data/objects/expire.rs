@@ -57,7 +57,7 @@ impl Plan for DeleteIfCurrent<'_> {
     }
 }
 
-/// The part of a refused batch that concerns row `n`. Its outcome is looked up by its own stamp, not by that of the batch.
+/// Extracts row `n` of a refused batch as a write of its own, so that its outcome is looked up by the row's stamp instead of the batch's.
 fn refused_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
     let what = batch.for_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
     RefusedWrite { stamp, what, companions: Vec::new() }
@@ -113,7 +113,7 @@ impl Objects {
             }
         }
         // At least one row may have changed, so each object continues as a conditional write of its own. A tombstone that one node has
-        // stored can still take effect, so that write first resolves it, and then commits or withdraws its event.
+        // stored can still take effect, so the conditional write first determines whether it did, and then commits or withdraws its event.
         let expire_one = |(n, entry): (usize, VersionEntry)| {
             let tried = tried.as_ref().zip(rows.get(n)).map(|(batch, row)| refused_row(batch, n, row.stamp));
             let (refused, outbox) = (Refused { newest: Stamp::ZERO, tried }, outbox.for_change(n));

@@ -1,6 +1,6 @@
 //! Quota checks: how much a write of an object or a part adds to its bucket's usage.
 //!
-//! Amounts are arrays of the number of objects, their bytes, and the bytes of uploaded parts.
+//! Usage is an array: `[object count, object bytes, uploaded part bytes]`.
 
 use super::Objects;
 use super::types::UploadRef;

@@ -41,13 +41,13 @@ pub(crate) struct Import {
 
 /// A noncurrent version or a delete marker to import.
 pub(crate) struct Noncurrent<'a> {
-    /// Its position among the versions of the key, in microseconds. At most one version is imported at each position.
+    /// The timestamp in microseconds that orders it among the key's versions. At most one version is imported at each position.
     pub(crate) position: u64,
     pub(crate) modified_ms: u64,
     pub(crate) guard: &'a dyn ImportGuard,
 }
 
-/// Adds a version below the current object.
+/// Adds a noncurrent version, leaving the current object unchanged.
 struct AddNoncurrent<'a, 'g> {
     objects: &'a Objects,
     bucket: &'a Bucket,
@@ -90,7 +90,7 @@ impl Objects {
         self.try_complete(complete, Some(Precondition::Absent.into()), Some(import)).await.map(drop)
     }
 
-    /// Stores a delete marker below the key's current object. `PreconditionFailed`: its position is taken, or the guard refused.
+    /// Stores a noncurrent delete marker. `PreconditionFailed`: its position is taken, or the guard refused.
     pub(crate) async fn import_marker(
         &self,
         bucket: &Bucket,

@@ -130,7 +130,7 @@ struct Merged<R> {
     range: MergedRange<R>,
     /// The common prefixes that exist or may exist.
     groups: BTreeMap<String, Verdict>,
-    /// The most tombstones that one reply has under common prefixes.
+    /// The number of tombstones under common prefixes, taking for each prefix the reply that has the most.
     rolled_up: usize,
 }
 

@@ -230,7 +230,7 @@ mod tests {
         ObjectRow::current(BucketId::default(), 0, "key".into(), stamp, ObjectState::Live(version.into()))
     }
 
-    /// The next page resumes below the last entry, so an entry that is out of order repeats those before it.
+    /// The next page resumes at versions older than the last entry, so an out-of-order entry would cause duplicates.
     #[test]
     fn a_listing_descends_from_the_current_version_even_within_one_microsecond() {
         let all = [(9, 1), (8, 3), (8, 2), (8, 1), (7, 9)].map(|(micros, writer)| object(micros, writer));

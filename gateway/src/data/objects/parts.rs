@@ -7,11 +7,11 @@
 //! Round trips:
 //!
 //! - An upload takes two after the last byte, for the blocks and then the row. The upload's row is read concurrently.
-//!   It is read first, at the cost of one more, if the client names no checksum algorithm and this gateway has not
-//!   cached the upload's.
+//!   It is read first, in an extra round trip, if the client names no checksum algorithm and this gateway has not
+//!   cached the upload's algorithm.
 //! - A copy takes two if it covers the whole source and the source's MD5 is known. Otherwise the gateway reads the data
 //!   once to compute the part's MD5. Only blocks that straddle the ends of the range are stored again, and plain
-//!   blocks that the upload needs encrypted. If the customer keys of the source and the upload differ, all blocks are.
+//!   blocks that the upload needs encrypted. If the customer keys of the source and the upload differ, all blocks are stored again.
 //! - A listing takes one per 1,000 parts.
 
 use super::encryption::VerifiedKey;
@@ -183,13 +183,13 @@ impl Objects {
         number: u16,
         mut part: NewPart,
     ) -> DomainResult<PartDone> {
-        let place = placement_hash_of(&upload.partition_key());
+        let placement = placement_hash_of(&upload.partition_key());
         let modified_ms = self.rows.env.wall_millis();
         let owner = part_owner(upload, number);
         let mut attempts = self.rows.plain_attempts(Stamp::ZERO);
         loop {
             if attempts.is_retry() || !part.referenced.is_fresh(&self.rows.env) {
-                // As for objects, the part needs a new id if a node may have seen an earlier attempt replaced, or if
+                // As for objects, the part needs a new id if a node may have released the references of a superseded attempt, or if
                 // its references are old enough to be garbage collected.
                 part.id = self.new_version();
                 self.blocks.readopt(part_referrer(part.id, &owner), &mut part.referenced).await?;
@@ -221,7 +221,7 @@ impl Objects {
                 stamp: attempts.stamp(),
                 state: PartState::Live(version),
             };
-            match self.rows.store.write_rows(place, WriteMode::Put, vec![row_bytes(&row)]).await? {
+            match self.rows.store.write_rows(placement, WriteMode::Put, vec![row_bytes(&row)]).await? {
                 WriteOutcome::Done => {
                     let cached = CachedPart { id: part.id, blocks: part.referenced.blocks.into(), class };
                     self.parts.put(upload.upload, number, cached);
@@ -283,7 +283,7 @@ impl Objects {
         self.commit_part(&upload, open.class, number, part).await
     }
 
-    /// Gives a part the bytes of a range. Whole blocks get references where possible; partial blocks and inline data are stored as new blocks.
+    /// Copies a source range into a part. Whole blocks get references where possible; partial blocks and inline data are stored as new blocks.
     async fn copy_blocks(
         &self,
         to: Destination<'_>,

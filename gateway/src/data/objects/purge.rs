@@ -63,7 +63,7 @@ impl Objects {
         Ok(row.as_ref().and_then(ObjectRow::live).is_some_and(|live| live.blocks_id() == blocks_id))
     }
 
-    /// Deletes the object or aborts the upload whose references carry `version`, provided that they still do. An object that
+    /// Deletes the object or aborts the upload that still uses the blocks referenced under `version`. An object that
     /// is overwritten concurrently survives. Fails with `Locked` if a lock or snapshot protects the version.
     pub async fn purge_version(
         &self,

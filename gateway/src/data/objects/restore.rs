@@ -98,7 +98,7 @@ impl Objects {
         let start = restore.after.clone().map_or(VersionStart::Beginning, VersionStart::AfterKey);
         let (keys, next) = self.keys_at(bucket, &restore.prefix, start, restore.at_ms).await?;
         let mut restored = Restored { next, ..Restored::default() };
-        // Quotas do not apply: a restore stores no new blocks, and a stolen key must not be able to prevent it by filling the bucket.
+        // Quotas do not apply: a restore stores no new blocks, and an attacker must not be able to prevent it by filling the bucket.
         let mut unlimited = Bucket::clone(bucket);
         unlimited.row.quotas.value = Quotas::default();
         let bucket = &Arc::new(unlimited);
@@ -122,7 +122,7 @@ impl Objects {
         Ok(restored)
     }
 
-    /// Reads a batch of keys, each with all its versions considered. Also returns the key to continue after, if there
+    /// Reads a batch of keys, each with its latest version and its version at `at_ms`. Also returns the key to continue after, if there
     /// are more.
     pub(super) async fn keys_at(
         &self,

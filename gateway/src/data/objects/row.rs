@@ -1,4 +1,4 @@
-//! Helpers that validate a key, address and build its object's row, and name it as the owner of blocks.
+//! Helpers for object rows: key validation, shard lookup, row construction and block ownership.
 
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};

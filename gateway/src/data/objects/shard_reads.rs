@@ -19,11 +19,11 @@ const FEW_SHARDS: usize = 8;
 const SMALL_READ: usize = 256;
 /// The factor by which reads grow from round to round.
 const GROWTH: usize = 4;
-/// The bytes that one round requests from all shards together, for each replica. At 2 Mbit/s it takes less than half of a call's deadline.
+/// The bytes that one round requests from all shards together, for each replica. At 2 Mbit/s they take less than half of the RPC timeout.
 const ROUND_BYTES: usize = 2 << 20;
 /// The size of a listed row without its key.
 const ROW_BYTES: usize = 200;
-/// The tombstones that a shard may omit in its second read, and after a disagreement.
+/// The initial limit on tombstones omitted per read. It applies to a shard's second read, and again after replicas disagree.
 const FIRST_OMITTED: u32 = 16 << 10;
 
 /// One round of concurrent reads.

@@ -1,7 +1,7 @@
 //! Moves an existing version to the coded storage class (erasure coding), without reading its data.
 //!
 //! The version's block references are changed to the coded class first, and then its row is changed by a conditional write. It
-//! keeps its id, its date and its lock, and no event is emitted. Storage nodes trim their copies later. An interruption between
+//! keeps its id, its date and its lock, and no event is emitted. Storage nodes later reduce full copies to fragments. An interruption between
 //! the two steps leaves a standard row with coded references, which reads do not notice; repeating the transition completes it.
 
 use super::Objects;
@@ -84,7 +84,7 @@ impl Objects {
             let mut plan = MarkCoded { objects: self, shard, key, source };
             match self.rows.run_write(shard, key, &mut plan).await? {
                 Outcome::Committed(Committed::Last) => return Ok(Transition::Coded),
-                // Other writers have built on the attempt, perhaps without seeing the version's row that came with it. Read the
+                // An earlier attempt committed, but later writers may have missed the version row that it wrote. Read the
                 // version again to check that it is coded.
                 Outcome::Committed(Committed::Earlier) => result_if_coded = Transition::Coded,
                 Outcome::Aborted(()) => {}

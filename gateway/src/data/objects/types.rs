@@ -153,7 +153,7 @@ pub struct CopyObject {
     pub metadata: Option<ObjectMetadata>,
     /// Ask for a full-object checksum of this algorithm. The data is read once if it can't be derived from the source's.
     pub checksum: Option<ChecksumAlgorithm>,
-    /// Replaces the mode in the metadata, so a copy never inherits its source's.
+    /// The destination's encryption. A copy never inherits the encryption mode of its source.
     pub encryption: RequestedEncryption,
     /// `None`: the bucket's default, whatever the source's class.
     pub class: Option<StorageClass>,
@@ -217,7 +217,7 @@ impl<T> Listing<T> {
         })
     }
 
-    /// The last key or prefix of the page (v1's `NextMarker`), given how to name an entry.
+    /// The last key or prefix of the page (v1's `NextMarker`), where `key` returns an entry's key.
     pub fn last_name(&self, key: impl Fn(&T) -> &str) -> Option<String> {
         self.entries.last().map(|e| match e {
             Listed::Entry(entry) => key(entry).to_owned(),
@@ -334,7 +334,7 @@ pub struct ExpectedChecksum {
     pub algorithm: ChecksumAlgorithm,
     /// The raw digest.
     pub value: Vec<u8>,
-    /// The `-N` of a composite checksum. Some clients leave it out.
+    /// The part count (`-N` suffix) of a composite checksum. Some clients leave it out.
     pub parts: Option<usize>,
 }
 

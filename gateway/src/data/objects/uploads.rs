@@ -128,8 +128,8 @@ impl Objects {
 
     pub async fn abort_upload(&self, upload: &UploadRef) -> DomainResult<()> {
         let open = self.open_upload(upload).await?;
-        let place = placement_hash_of(&upload.partition_key());
-        self.rows.write_put(place, Stamp::ZERO, |_| vec![closed(&open.row, None)]).await?;
+        let hash = placement_hash_of(&upload.partition_key());
+        self.rows.write_put(hash, Stamp::ZERO, |_| vec![closed(&open.row, None)]).await?;
         Ok(())
     }
 }

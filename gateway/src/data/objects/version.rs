@@ -1,8 +1,8 @@
 //! Reading a specific version of an object, and changing its metadata.
 //!
 //! Every change to an existing version is a conditional write of the object's row, even if the content of that row
-//! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
-//! has just deleted.
+//! stays the same. All changes of a key are therefore totally ordered, and no change acts on a version that a concurrent
+//! request has just deleted.
 
 use super::get::OpenObject;
 use super::row::{check_key, shard_of, successor};
@@ -41,8 +41,7 @@ pub(crate) fn created_at(version: &ObjectVersion) -> Stamp {
     version.id.created_at().unwrap_or(by_date)
 }
 
-/// Fails if the row holds a delete marker.
-fn check_object(row: &ObjectRow, name: VersionName) -> DomainResult<()> {
+fn reject_delete_marker(row: &ObjectRow, name: VersionName) -> DomainResult<()> {
     let Some(marker) = row.live().filter(|version| version.is_marker()) else { return Ok(()) };
     let (key, version) = (row.key.clone(), name.to_string());
     Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
@@ -144,7 +143,7 @@ impl Objects {
         }
     }
 
-    /// The row that holds the version `id` now, if any: `current`, which is the object's row, or else the version's own.
+    /// The row that holds the version `id` now, if any: `current` if that is the current version, otherwise its version row.
     pub(super) async fn row_of_version(
         &self,
         shard: Shard,
@@ -170,7 +169,7 @@ impl Objects {
     ) -> DomainResult<ObjectHead> {
         let Some(name) = name else { return self.head(bucket, key, part).await };
         let row = self.version_row(bucket, key, name).await?;
-        check_object(&row, name)?;
+        reject_delete_marker(&row, name)?;
         self.head_of(Some(row), key, part)
     }
 
@@ -262,8 +261,8 @@ impl Objects {
                 Outcome::Committed(Committed::Last) => {
                     return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
                 }
-                // Other writers have built on an earlier attempt, perhaps without seeing the version's row that came
-                // with it. The change is therefore applied again to the state that they left.
+                // An earlier attempt committed, but later writers may have missed the version row that it wrote.
+                // Apply the change again to the current state.
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
@@ -308,7 +307,7 @@ fn updated_rows(
         (_, Some(name)) => {
             let missing = || DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() };
             let row = stored.filter(is_target).ok_or_else(missing)?;
-            check_object(&row, name)?;
+            reject_delete_marker(&row, name)?;
             Ok(vec![unchanged_row(bucket, key, write), altered(row)?])
         }
     }

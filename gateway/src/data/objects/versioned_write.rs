@@ -42,8 +42,8 @@ pub(super) fn lock_row(row: &ObjectRow) -> Option<ObjectRow> {
     is_locked.then(|| row.to_version_row().unwrap_or_else(|| row.clone()))
 }
 
-/// Whether `id` sorts above every earlier version of the key and not above this attempt's ballot, and so below all
-/// later ones.
+/// Whether `id` keeps the key's versions in write order. It must be newer than every existing version, and no newer than this
+/// attempt's ballot, which every later version will exceed.
 pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let truncated = |stamp| VersionId::versioned(stamp);

@@ -13,7 +13,7 @@ impl ObjectWatch {
     /// Returns when the object may have changed since the caller last read it, or after half a minute. Cancel-safe.
     ///
     /// An acknowledged write is on a write quorum, and a read quorum is watched, so one of its nodes reports the write. The first calls
-    /// return at once, with the state that each node already has.
+    /// return at once, because each node first reports its current state.
     pub async fn changed(&mut self) {
         self.0.wait(Stamp::ZERO).await;
     }

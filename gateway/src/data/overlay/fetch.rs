@@ -39,7 +39,7 @@ pub(crate) fn body_of(content: Content) -> Body {
     content.map(move |piece| piece.map_err(incomplete)).boxed()
 }
 
-/// The outcome of an import of `size` bytes. A bad body is the origin's fault, and must not be blamed on the client that asked.
+/// Converts the result of importing `size` bytes. A truncated or corrupt body is reported as an origin error, not a client error.
 pub(super) fn outcome(stored: DomainResult<()>, size: u64) -> DomainResult<Fetched> {
     match stored {
         Ok(()) => Ok(Fetched::Stored(size)),
@@ -53,7 +53,7 @@ pub(super) fn outcome(stored: DomainResult<()>, size: u64) -> DomainResult<Fetch
 }
 
 impl Overlay {
-    /// Fetches an object that is only in the origin, for operations that need it here: copies, conditions, tags and ACLs.
+    /// Fetches an object that is only in the origin, for operations that need a local copy: copies, conditions, tags and ACLs.
     pub async fn copy_up(&self, bucket: &Bucket, key: &str) -> DomainResult<()> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(()) };
         if self.objects.exists(bucket, key).await? {
@@ -61,7 +61,7 @@ impl Overlay {
         }
         let bucket = Arc::new(bucket.clone());
         for _ in 0..COPY_UP_ATTEMPTS {
-            // Boxed, so that the future of every request does not grow by this one.
+            // Boxed, so that this large future does not increase the size of every request's future.
             if Box::pin(self.fetch(&bucket, &origin, key)).await? != Fetched::Conflict {
                 return Ok(());
             }
@@ -69,7 +69,7 @@ impl Overlay {
         Err(DomainError::Contention)
     }
 
-    /// Fetches an object unless its key is shadowed, after any fetch of it that is in progress in this gateway.
+    /// Fetches an object unless its key is shadowed. First waits for any fetch of the same key on this gateway.
     pub async fn fetch(&self, bucket: &Arc<Bucket>, origin: &Origin, key: &str) -> DomainResult<Fetched> {
         let _claim = self.in_flight.claim(bucket.id(), key).await;
         self.fetch_claimed(bucket, origin, key).await

@@ -1,7 +1,7 @@
 //! Imports all versions of a key from a migration origin into a versioned bucket. They are ordered as older than any version
 //! written locally.
 //!
-//! Versions are imported newest first, and each one's position follows from its date and from the versions above it. Two gateways
+//! Versions are imported newest first, and each gets a *position* (sort timestamp) from its date and from the newer versions. Two gateways
 //! that import the same key therefore choose the same positions, and the second finds them taken.
 
 use super::fetch::{body_of, outcome};
@@ -29,7 +29,7 @@ pub(crate) type History = Vec<RemoteVersion>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct HistoryCursor {
     marker: VersionMarker,
-    /// This key's versions may continue on the next page, but were all returned already.
+    /// A key to skip on the next page, because its full history was already returned.
     done: Option<String>,
 }
 
@@ -150,7 +150,7 @@ impl ImportGuard for NoWhiteout<'_> {
 }
 
 impl Overlay {
-    /// Imports the versions of a key that have no copy here, and reports each one's size to `stored`. Stops at the first that fails,
+    /// Imports the versions of a key that have no local copy, and reports each one's size to `stored`. Stops at the first that fails,
     /// with `Conflict` or `NotFound`; `Shadowed` means that nothing is left to do.
     pub(crate) async fn import_history(
         &self,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Readers wait for a fetch until it is this old. Then they go to the origin themselves.
+/// How long readers wait for another request's fetch, counted from its start, before they read from the origin directly.
 const FETCH_WAIT: Duration = Duration::from_secs(5);
 
 type Key = (BucketId, String);
@@ -78,7 +78,7 @@ impl InFlight {
         }
     }
 
-    /// Waits for the fetch of a key, if there is one, until it ends or is too old.
+    /// Waits for the fetch of a key, if there is one, until it ends or has run for `FETCH_WAIT`.
     pub(super) async fn wait_briefly(&self, bucket: BucketId, key: &str) {
         let holder = self.0.lock().get(&(bucket, key.to_owned())).cloned();
         if let Some(holder) = holder {

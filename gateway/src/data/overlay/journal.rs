@@ -3,7 +3,7 @@
 //! copy.
 //!
 //! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here
-//! are ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
+//! are ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's records.
 
 use super::optional::{Attribute, Attributes};
 use crate::data::control::types::Bucket;
@@ -109,7 +109,7 @@ impl Journal {
         self.write(&format!("{UNSUPPORTED}{}", attribute.header()), &attribute).await
     }
 
-    /// Records the keys and ETags of objects that are about to be uploaded without an event. Only the most recent are remembered.
+    /// Records the keys and ETags of objects that a comparison, rather than a change event, queued for upload. Only the most recent are remembered.
     pub(crate) async fn add_queued(&self, objects: &[(String, String)]) -> Result<(), DomainError> {
         if objects.is_empty() {
             return Ok(());

@@ -25,7 +25,7 @@ fn start_of(start: ListStart) -> ListStart {
     name.and_then(|name| String::from_utf8(name).ok()).map_or(start, ListStart::After)
 }
 
-/// Merges both listings up to `end`, flagging local entries. A local entry hides the origin's of the same name.
+/// Merges both listings up to `end`, flagging local entries. A local entry hides an origin entry of the same name.
 fn merge(
     local_page: Vec<Listed<ObjectEntry>>,
     origin_page: Vec<Listed<ObjectEntry>>,
@@ -53,7 +53,7 @@ fn merge(
 }
 
 impl Overlay {
-    /// Objects in order of their keys' bytes.
+    /// Lists one page of objects, in the byte order of their keys.
     pub async fn list(&self, bucket: &Bucket, list: ListRequest) -> DomainResult<Listing<ObjectEntry>> {
         let list = ListRequest { start: start_of(list.start), ..list };
         match self.origin(bucket).await? {

@@ -61,6 +61,7 @@ pub enum Fetched {
 #[derive(Clone)]
 pub struct Origin {
     pub remote: Arc<dyn RemoteBucket>,
+    /// Whether the migration has finished copying the origin's objects.
     pub is_filled: bool,
     /// Distinguishes versions imported from this origin from those of an earlier one.
     id: String,
@@ -108,7 +109,7 @@ impl Overlay {
         }
     }
 
-    /// Sets how other stores are reached. Only the first call counts.
+    /// Sets the client factory for other stores. Calls after the first are ignored.
     pub fn set_connector(&self, connector: Arc<dyn Connector>) {
         self.connector.get_or_init(|| connector);
     }
@@ -185,7 +186,7 @@ impl Overlay {
     }
 
     /// Whether an export may delete a key from another store: no object is stored locally under it. While the bucket has an origin, the
-    /// object may just not have arrived, so a recorded deletion is required too. Nothing is taken from a cache.
+    /// object may not have been imported yet, so a recorded deletion is required too. Bypasses the settings cache.
     pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         let settings = self.control.read_settings(bucket.id()).await?;
         if settings.active_origin()?.is_some() && !self.has_deletion(bucket, key).await? {

@@ -1,7 +1,7 @@
 //! Read-through: during a migration, a GET or HEAD that finds no local object is answered from the origin store.
 //!
 //! A whole object is stored while it streams to the client. A ranged read starts a fetch of the whole object and waits briefly for
-//! it; only if that takes longer is the range passed through as well.
+//! it; if the wait times out, the range is proxied from the origin.
 
 use super::fetch::open_range;
 use super::in_flight::FetchClaim;

@@ -23,7 +23,7 @@ pub struct RemoteHead {
     pub head: ObjectHead,
     /// Whether the object has tags, which take another request.
     pub has_tags: bool,
-    /// The MD5 of the whole object, if its ETag is one.
+    /// The MD5 of the whole object, if its ETag is an MD5.
     pub md5: Option<[u8; 16]>,
 }
 
@@ -135,7 +135,7 @@ pub trait RemoteBucket: Send + Sync {
         Err(unexpected("it cannot delete versions"))
     }
 
-    /// As [`RemoteBucket::head`], but saves a request by taking any 404 for a missing object. Only for deciding whether to upload.
+    /// As [`RemoteBucket::head`], but saves a request by treating any 404 as a missing object. Only for deciding whether to upload.
     async fn peek(&self, key: &str) -> DomainResult<Option<RemoteHead>> {
         self.head(key, None).await
     }

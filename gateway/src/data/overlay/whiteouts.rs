@@ -1,7 +1,7 @@
 //! A *whiteout* records that a version of a key was deleted permanently during a migration. Nothing under that key is read or
 //! imported from the origin store again, so the deleted version cannot reappear.
 //!
-//! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is
+//! Whiteouts are K2V items of a system bucket, with one partition per bucket. Their value is a timestamp. They last until the origin is
 //! removed. A second partition records which versions were deleted, so that a verification can tell those from versions that were
 //! lost.
 

@@ -182,7 +182,7 @@ impl Overlay {
         for name in names {
             versions.extend(self.fingerprint(bucket, key, *name).await?);
         }
-        // Without versioning, the origin's object is the version `null` even before it arrives.
+        // Without versioning, the origin's object is the version `null` even before it is imported.
         let is_versioned = self.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled;
         if !versions.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
             self.detach(bucket, origin, key).await?;
@@ -208,8 +208,8 @@ impl Overlay {
         }
     }
 
-    /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
-    /// be lost with it, so they are imported first.
+    /// Writes a key's whiteout, so that one of its versions can be deleted. A whiteout blocks all imports of the key, so a versioned
+    /// bucket first imports the key's remaining versions.
     async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> DomainResult<()> {
         let now_ms = self.env.wall_millis();
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {

@@ -19,8 +19,8 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_proto::quorum::cas::StepOutcome;
 
-/// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
-/// anyway. A reader may then see the write twice, before and after another one (`common/docs/conditional-writes.md`,
+/// How many more times a plain write with an unknown outcome may be repeated. A repeat may apply the write twice,
+/// before and after a concurrent write, but so would the client's own retry (`common/docs/conditional-writes.md`,
 /// "Unknown outcomes").
 pub(crate) struct RetryBudget(usize);
 
@@ -50,7 +50,7 @@ pub(crate) enum CasOutcome {
     Failed(Option<CasRow>),
 }
 
-/// One attempt of a plain write: the object's row, its companions, and what it changes.
+/// One attempt of a plain write: the object's row with its companion rows, and the changes for the change feed.
 pub(crate) struct PlainWrite {
     pub(crate) rows: Vec<RowBytes>,
     pub(crate) changes: Vec<Change>,
@@ -94,7 +94,7 @@ impl Rows {
         self.begin_write(shard, key).await?.run(plan).await
     }
 
-    /// Sends one attempt of a plain write with its events, and ends the write unless nodes refuse it. One round trip.
+    /// Sends one attempt of a plain write with its change feed events, then calls `end_plain`. One round trip.
     pub(crate) async fn send_plain(
         &self,
         outbox: &mut Outbox,
@@ -102,11 +102,11 @@ impl Rows {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> DomainResult<Option<Refused>> {
-        let place = placement_hash_of(&outbox.shard().partition_key());
-        Self::end_plain(outbox, stamp, self.store.put_rows(place, stamp, rows, events).await).await
+        let placement = placement_hash_of(&outbox.shard().partition_key());
+        Self::end_plain(outbox, stamp, self.store.put_rows(placement, stamp, rows, events).await).await
     }
 
-    /// Ends a plain write with the outcome of an attempt, unless nodes refused it.
+    /// Records an attempt's outcome in the outbox. Returns `None` on success, or `Refused` if nodes rejected the attempt as outdated.
     pub(crate) async fn end_plain(
         outbox: &mut Outbox,
         stamp: Stamp,

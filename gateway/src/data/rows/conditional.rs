@@ -9,7 +9,7 @@
 //!
 //! - [`Outcome::Committed`]: one attempt took effect, not necessarily the last.
 //! - [`Outcome::Aborted`], a failed condition or `Conflict`: no attempt took effect, and none ever will.
-//! - Any other error: it is unknown, for example because too few nodes answer.
+//! - Any other error: the outcome is unknown, for example because too few nodes answer.
 //!
 //! Each attempt also writes its change feed events, and the driver commits or aborts them before it returns ([`Outbox`]).
 //!
@@ -39,12 +39,12 @@ pub(crate) enum Step<A> {
 }
 
 impl<A> Step<A> {
-    /// Commits rows of one key, the object's own first, for an internal change that emits no event.
+    /// Commits rows of one key, starting with the object's row, for an internal change that emits no event.
     pub(crate) fn commit(rows: &[ObjectRow]) -> Self {
         Self::commit_changes(rows, Vec::new())
     }
 
-    /// Commits rows of one key, the object's own first.
+    /// Commits rows of one key, starting with the object's row.
     pub(crate) fn commit_changes(rows: &[ObjectRow], changes: Vec<Change>) -> Self {
         let etag = rows.first().and_then(ObjectRow::live).map(|version| version.etag.clone());
         Self::Commit { rows: rows.iter().map(row_bytes).collect(), etag, changes }
@@ -60,7 +60,7 @@ pub(crate) trait Plan: Send {
         async { Ok(()) }
     }
 
-    /// Decides an attempt. What it reads of the key cannot change unnoticed before the attempt commits, because every change of a key
+    /// Decides an attempt. If any of the key's rows changes after this reads it, the attempt conflicts, because every change of a key
     /// writes the object's row. An error ends the write at once, and leaves its outcome unknown if there was an earlier attempt.
     fn decide(
         &mut self,
@@ -260,7 +260,7 @@ impl ConditionalWrite {
         }
     }
 
-    /// The stamp of the attempt that took effect, also if that is known only because its version is the current object.
+    /// The stamp of the attempt that took effect. If none was recorded, uses the attempt that created the current version.
     fn effective_attempt(&self) -> Stamp {
         let by_version = || self.outbox.attempt_of(&self.row()?.live()?.id.to_string());
         self.written.or_else(by_version).unwrap_or_else(|| self.row_stamp())

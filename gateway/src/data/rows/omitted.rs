@@ -1,6 +1,6 @@
 //! Merges the replies to a range read in which nodes omitted their tombstones and sent only digests of them, to save bandwidth.
 //!
-//! A tombstone matters to a plain read only if another replica has a live row in its place. Such pages can therefore be merged up
+//! A tombstone matters to a plain read only if another replica has a live row with the same key. Such pages can therefore be merged up
 //! to the first live row that some reply lacks. A monotonic read must also know that the tombstones are on a write quorum, which
 //! equal digests show. From the first disagreement on, the range has to be read again with its tombstones.
 //!

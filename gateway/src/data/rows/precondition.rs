@@ -81,7 +81,7 @@ impl From<Precondition> for Condition {
 }
 
 impl Precondition {
-    /// The part of the condition that storage nodes can evaluate. For a compound condition it is weaker than the whole.
+    /// The part of the condition that storage nodes can evaluate. Of a compound condition, they check at most that an object exists.
     pub(super) fn wanted(&self) -> Wanted {
         match self {
             Self::Absent => Wanted::Nothing,

@@ -16,14 +16,14 @@ impl Rows {
     pub(super) fn repair<R: Row>(&self, read_at: DualInstant, row: &R) {
         let Ok(permit) = self.repairs.clone().try_acquire_owned() else { return };
         let (env, store) = (self.env.clone(), self.store.clone());
-        let (place, row) = (placement_hash_of(&row.partition_key()), row_bytes(row));
+        let (placement, row) = (placement_hash_of(&row.partition_key()), row_bytes(row));
         self.env.spawn("read repair", async move {
             let remaining = REPAIR_MAX_AGE.saturating_sub(read_at.age(&env));
             if remaining.is_zero() {
                 tracing::debug!("read repair skipped: the read is too old");
                 return;
             }
-            let write = store.write_rows(place, WriteMode::Merge, vec![row]);
+            let write = store.write_rows(placement, WriteMode::Merge, vec![row]);
             if let Ok(Err(error)) = tokio::time::timeout(remaining, write).await {
                 tracing::debug!(%error, "read repair failed; anti-entropy will repair the row");
             }
@@ -36,7 +36,7 @@ impl Rows {
     pub(crate) async fn write_back(
         &self,
         read_at: DualInstant,
-        place: Hash,
+        placement: Hash,
         rows: Vec<RowBytes>,
     ) -> DomainResult<()> {
         let failed = |detail: String| {
@@ -49,7 +49,7 @@ impl Rows {
             if remaining.is_zero() {
                 return Err(failed("the read took too long".into()));
             }
-            match tokio::time::timeout(remaining, self.store.write_rows(place, WriteMode::Merge, batch)).await
+            match tokio::time::timeout(remaining, self.store.write_rows(placement, WriteMode::Merge, batch)).await
             {
                 Ok(Ok(WriteOutcome::Done)) => Ok(()),
                 Ok(Ok(WriteOutcome::Outdated(_))) => {

@@ -3,7 +3,7 @@
 //! Concurrent proposers invalidate each other's ballots. Within a gateway, only the write that holds the lock sends
 //! messages for a row, so contention grows with the number of gateways and not with the number of clients.
 //!
-//! Each write leaves what it learned about the row for those behind it. A *confirmed* state, which was committed or on
+//! Each write records the row state that it observed, for the writes queued behind it. A *confirmed* state, which was committed or on
 //! which a condition definitely failed, was the row's value at some moment. If that moment came after a waiting write
 //! arrived, the waiting write can be linearized there, and fails without any message if its condition is false of that
 //! state. A state that was only read in a prepare cannot fail a condition; it only lets the next write skip its early
@@ -91,7 +91,7 @@ impl RowLock {
     }
 }
 
-/// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
+/// Records the row's state for the next writes in the queue. `since` is `RowLock::now` from before the RPCs that observed the state.
 pub(crate) fn record(lock_guard: Option<&mut RowLockGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
     if let Some(lock_guard) = lock_guard {
         **lock_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });

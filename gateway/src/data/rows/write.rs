@@ -11,14 +11,14 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::time::Duration;
 
-/// The pause between attempts of a write that other writers overtook.
-const CONTENTION: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
+/// The backoff between attempts after a write conflict.
+const CONFLICT_BACKOFF: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 
 impl Rows {
     /// Writes a row that replicas merge with their own, so it cannot be outdated. One round trip.
     pub(crate) async fn write_merge<R: Row>(&self, row: &R) -> DomainResult<()> {
-        let place = placement_hash_of(&row.partition_key());
-        self.store.write_rows(place, WriteMode::Merge, vec![row_bytes(row)]).await?;
+        let placement = placement_hash_of(&row.partition_key());
+        self.store.write_rows(placement, WriteMode::Merge, vec![row_bytes(row)]).await?;
         Ok(())
     }
 
@@ -27,14 +27,14 @@ impl Rows {
     /// clock is behind.
     pub(crate) async fn write_put(
         &self,
-        place: Hash,
+        placement: Hash,
         floor: Stamp,
         mut make: impl FnMut(Stamp) -> Vec<RowBytes> + Send,
     ) -> DomainResult<Stamp> {
         let mut attempts = self.plain_attempts(floor);
         loop {
             let stamp = attempts.stamp();
-            match self.store.write_rows(place, WriteMode::Put, make(stamp)).await? {
+            match self.store.write_rows(placement, WriteMode::Put, make(stamp)).await? {
                 WriteOutcome::Done => return Ok(stamp),
                 WriteOutcome::Outdated(newest) => attempts.retry_above(newest).await?,
             }
@@ -69,7 +69,7 @@ impl PlainAttempts<'_> {
     pub(crate) async fn retry_above(&mut self, newest: Stamp) -> DomainResult<()> {
         self.floor = self.floor.max(newest);
         if self.is_retry() {
-            tokio::time::sleep(CONTENTION.random(self.refused as u32, self.rows.env.random_u64())).await;
+            tokio::time::sleep(CONFLICT_BACKOFF.random(self.refused as u32, self.rows.env.random_u64())).await;
         }
         self.refused += 1;
         if self.refused < MAX_WRITE_ATTEMPTS { Ok(()) } else { Err(DomainError::Contention) }

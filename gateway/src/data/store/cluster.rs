@@ -1,7 +1,7 @@
 //! [`Store`] over the real storage nodes. Each method is one call of `proto`, which implements quorums, retries and
 //! hedging.
 
-use super::error::{failed, put_failed};
+use super::error::{to_store_error, to_block_put_error};
 use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::LocalBlockReader;
@@ -85,7 +85,7 @@ impl ClusterStore {
     /// Fetches a valid copy of a block, or rebuilds it from fragments.
     async fn fetch_valid(&self, block: Hash, expected: ExpectedBlock) -> Result<Bytes, StoreError> {
         let (max, open) = (expected.stored_len() + block::OVERHEAD, |envelope| expected.open(envelope));
-        let found = fetch::block(&self.cluster, block, max, None, open).await.map_err(failed)?;
+        let found = fetch::block(&self.cluster, block, max, None, open).await.map_err(to_store_error)?;
         self.report(block, found.bad);
         Ok(found.value)
     }
@@ -107,13 +107,13 @@ impl ClusterStore {
 /// The layout before a read. Comparing it with the layout afterwards shows whether later reads will see what the replies agree on.
 struct LayoutAtRead {
     cluster: Arc<Cluster>,
-    place: Hash,
+    placement: Hash,
     before: Arc<ActiveLayout>,
 }
 
 impl LayoutAtRead {
-    fn new(cluster: &Arc<Cluster>, place: Hash) -> Self {
-        Self { cluster: cluster.clone(), place, before: cluster.layout() }
+    fn new(cluster: &Arc<Cluster>, placement: Hash) -> Self {
+        Self { cluster: cluster.clone(), placement, before: cluster.layout() }
     }
 
     fn replies<R>(&self, all: Vec<R>) -> Replies<R> {
@@ -123,7 +123,7 @@ impl LayoutAtRead {
     /// See [`Replies::from_write_quorum`]. If the epoch is unchanged, the read used this layout.
     fn are_write_quorum(&self, replies: usize) -> bool {
         let layout = self.cluster.layout();
-        let sets = layout.write_sets(layout.partition_of(&self.place)).unwrap_or_default();
+        let sets = layout.write_sets(layout.partition_of(&self.placement)).unwrap_or_default();
         let [set] = &sets[..] else { return false };
         layout.epoch() == self.before.epoch()
             && replies >= write_quorum(ConsistencyMode::Consistent, set.len())
@@ -145,14 +145,14 @@ fn empty_if_unknown_table(error: &RpcError) -> Option<ReadRowReply> {
     is_unreadable.then_some(ReadRowReply { row: None })
 }
 
-/// Sends `message` to a read quorum of `place`.
+/// Sends `message` to a read quorum of `placement`.
 async fn read<M: Message>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement: Hash,
     message: M,
 ) -> Result<Replies<M::Reply>, StoreError> {
-    let layout_at_read = LayoutAtRead::new(cluster, place);
-    let replies = quorum::read(cluster, place, message).await.map_err(failed)?;
+    let layout_at_read = LayoutAtRead::new(cluster, placement);
+    let replies = quorum::read(cluster, placement, message).await.map_err(to_store_error)?;
     Ok(layout_at_read.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
 }
 
@@ -164,21 +164,21 @@ struct PendingRow {
 #[async_trait]
 impl EarlyRow for PendingRow {
     async fn first(&mut self) -> Result<StoredRow, StoreError> {
-        let (_, reply) = self.read.first().await.map_err(failed)?;
+        let (_, reply) = self.read.first().await.map_err(to_store_error)?;
         Ok(reply.row.as_ref().map(|row| row.to_vec()))
     }
 
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
-        let replies = self.read.quorum().await.map_err(failed)?;
+        let replies = self.read.quorum().await.map_err(to_store_error)?;
         Ok(self
             .layout_at_read
             .replies(replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect()))
     }
 }
 
-fn conditional_failed(cas_error: CasError) -> ConditionalError {
+fn to_conditional_error(cas_error: CasError) -> ConditionalError {
     let error = match cas_error.why {
-        CasCause::Nodes(error) => failed(error),
+        CasCause::Nodes(error) => to_store_error(error),
         CasCause::Contended => StoreError::Contended,
         why @ CasCause::Row(_) => StoreError::Damaged(why.to_string()),
     };
@@ -218,7 +218,7 @@ impl Conditional for ConditionalCalls {
     }
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
-        self.0.prepare().await.map_err(conditional_failed)
+        self.0.prepare().await.map_err(to_conditional_error)
     }
 
     async fn write(
@@ -226,7 +226,7 @@ impl Conditional for ConditionalCalls {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> Result<StepOutcome, ConditionalError> {
-        self.0.write(rows, events).await.map_err(conditional_failed)
+        self.0.write(rows, events).await.map_err(to_conditional_error)
     }
 
     fn receipt(&self) -> Option<Receipt> {
@@ -234,7 +234,7 @@ impl Conditional for ConditionalCalls {
     }
 
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
-        self.0.fail().await.map_err(conditional_failed)
+        self.0.fail().await.map_err(to_conditional_error)
     }
 }
 
@@ -248,8 +248,8 @@ impl Store for ClusterStore {
         &self.feeds
     }
 
-    fn partition_of(&self, place: &Hash) -> u16 {
-        self.cluster.layout().partition_of(place).0
+    fn partition_of(&self, placement: &Hash) -> u16 {
+        self.cluster.layout().partition_of(placement).0
     }
 
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
@@ -278,7 +278,7 @@ impl Store for ClusterStore {
 
     async fn write_rows(
         &self,
-        place: Hash,
+        placement: Hash,
         mode: WriteMode,
         rows: Vec<RowBytes>,
     ) -> Result<WriteOutcome, StoreError> {
@@ -286,23 +286,23 @@ impl Store for ClusterStore {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
-        match quorum::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), verdict).await {
+        match quorum::write(&self.cluster, placement, WriteRows::new(mode, rows), Bytes::new(), verdict).await {
             Ok(_) => Ok(WriteOutcome::Done),
             Err(QuorumError::Rejected { replies }) => {
                 Ok(WriteOutcome::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
             }
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(to_store_error(error)),
         }
     }
 
     async fn put_rows(
         &self,
-        place: Hash,
+        placement: Hash,
         stamp: Stamp,
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> Result<Put, StoreError> {
-        cas::put(&self.cluster, place, stamp, rows, events).await.map_err(failed)
+        cas::put(&self.cluster, placement, stamp, rows, events).await.map_err(to_store_error)
     }
 
     fn conditional(
@@ -323,13 +323,13 @@ impl Store for ClusterStore {
     }
 
     fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
-        let place = placement_hash_of(&request.partition_key);
-        let layout_at_read = LayoutAtRead::new(&self.cluster, place);
-        let may_be_new = request.table.capability().is_some();
-        let read = quorum::read_early(&self.cluster, place, request);
+        let placement = placement_hash_of(&request.partition_key);
+        let layout_at_read = LayoutAtRead::new(&self.cluster, placement);
+        let is_newer_table = request.table.capability().is_some();
+        let read = quorum::read_early(&self.cluster, placement, request);
         Box::new(PendingRow {
             layout_at_read,
-            read: if may_be_new { read.substituting(empty_if_unknown_table) } else { read },
+            read: if is_newer_table { read.substituting(empty_if_unknown_table) } else { read },
         })
     }
 
@@ -342,15 +342,15 @@ impl Store for ClusterStore {
     }
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
-        let place = placement_hash_of(&partition_key);
-        Ok(read(&self.cluster, place, ReadCounters { partition_key }).await?.all)
+        let placement = placement_hash_of(&partition_key);
+        Ok(read(&self.cluster, placement, ReadCounters { partition_key }).await?.all)
     }
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
         self.relay
             .put(PutBlock::new(block, reference), envelope)
             .await
-            .map_err(|error| put_failed(&self.cluster.layout(), error))
+            .map_err(|error| to_block_put_error(&self.cluster.layout(), error))
     }
 
     async fn put_with_block(
@@ -360,7 +360,7 @@ impl Store for ClusterStore {
         envelope: Bytes,
     ) -> Result<Put, StoreError> {
         let put = cas::put_with_block(&self.relay, rows, put, envelope).await;
-        put.map_err(|error| put_failed(&self.cluster.layout(), error))
+        put.map_err(|error| to_block_put_error(&self.cluster.layout(), error))
     }
 
     fn is_single_node(&self) -> bool {
@@ -371,19 +371,19 @@ impl Store for ClusterStore {
 
     async fn put_single_block_object(
         &self,
-        place: Hash,
+        placement: Hash,
         write: WriteRows,
         block: Hash,
         reference: RowBytes,
         envelope: Bytes,
     ) -> Result<Option<Put>, StoreError> {
         let layout = self.cluster.layout();
-        let node_of = |place: &Hash| match &layout.write_sets(layout.partition_of(place)).ok()?[..] {
+        let node_of = |placement: &Hash| match &layout.write_sets(layout.partition_of(placement)).ok()?[..] {
             [set] if set.len() == 1 => set.first().copied(),
             _ => None,
         };
         let Some(node) =
-            node_of(&place).filter(|node| node_of(&placement_hash_of_block(&block)) == Some(*node))
+            node_of(&placement).filter(|node| node_of(&placement_hash_of_block(&block)) == Some(*node))
         else {
             return Ok(None);
         };
@@ -425,11 +425,11 @@ impl Store for ClusterStore {
 
     async fn refer_blocks(
         &self,
-        place: Hash,
+        placement: Hash,
         references: Vec<RowBytes>,
         purpose: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError> {
-        references::write(&self.cluster, place, references, purpose).await.map_err(failed)
+        references::write(&self.cluster, placement, references, purpose).await.map_err(to_store_error)
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
@@ -466,7 +466,7 @@ impl Store for ClusterStore {
             slice::max_size(&range),
             verify,
         );
-        let found = found.await.map_err(failed)?;
+        let found = found.await.map_err(to_store_error)?;
         self.report(hash, found.bad);
         Ok(found.value.into())
     }

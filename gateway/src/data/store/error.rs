@@ -24,8 +24,8 @@ pub enum StoreError {
     /// Every copy requested is missing or damaged.
     #[error("{0}")]
     Damaged(String),
-    /// A node holds a deleted reference of this version, which was collected as abandoned. Its id must not be used again, whatever other nodes
-    /// accepted.
+    /// A node has garbage collected one of this version's block references as abandoned. The version id must not be reused, even if other
+    /// nodes accepted the write.
     #[error("{0}")]
     Conflict(String),
     /// Nodes refused to delete a locked version.
@@ -51,8 +51,8 @@ impl From<StoreError> for DomainError {
     }
 }
 
-/// As [`failed`], for the put of a block.
-pub(super) fn put_failed(layout: &ActiveLayout, error: QuorumError) -> StoreError {
+/// As [`to_store_error`], for the put of a block.
+pub(super) fn to_block_put_error(layout: &ActiveLayout, error: QuorumError) -> StoreError {
     let errors = if let QuorumError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
     let spool = errors.iter().find_map(|(node, error)| match error {
         RpcError::Remote { code: RemoteCode::NoSpace, message }
@@ -62,13 +62,13 @@ pub(super) fn put_failed(layout: &ActiveLayout, error: QuorumError) -> StoreErro
         }
         _ => None,
     });
-    match (failed(error), spool) {
+    match (to_store_error(error), spool) {
         (StoreError::NoSpace(_), Some(why)) => StoreError::SpoolFull(why),
         (error, _) => error,
     }
 }
 
-pub(super) fn failed<R>(error: QuorumError<R>) -> StoreError {
+pub(super) fn to_store_error<R>(error: QuorumError<R>) -> StoreError {
     let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
     if let QuorumError::NoQuorum { errors, .. } = &error {
         let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });

@@ -1,6 +1,6 @@
 //! The change feed interface to the storage nodes: each method is one quorum operation or one wait.
 
-use super::error::{StoreError, failed};
+use super::error::{StoreError, to_store_error};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
@@ -32,7 +32,7 @@ pub trait FeedStore: Send + Sync {
     /// Advances the feed's watermarks on a write quorum, and reads a page of events from the same nodes.
     async fn read_events(&self, read: ReadEvents) -> Result<Pages, StoreError>;
 
-    /// The counts of a read quorum.
+    /// Returns the event count from each node of a read quorum.
     async fn count_events(&self, count: CountEvents) -> Result<Vec<EventCount>, StoreError>;
 
     /// Reads a row from one node. `None` if it has none or does not answer.
@@ -65,20 +65,20 @@ impl Watch for feed::Watch {
 impl FeedStore for ClusterFeeds {
     async fn write_events(&self, shard: Shard, events: Vec<RowBytes>) -> Result<Receipt, StoreError> {
         let write = WriteRows { mode: WriteMode::Merge, rows: Vec::new(), events };
-        let (place, accept) =
+        let (placement, accept) =
             (placement_hash_of(&shard.partition_key()), |_: &WriteRowsReply| Verdict::Accept);
         let replies =
-            quorum::write(&self.cluster, place, write, Bytes::new(), accept).await.map_err(failed)?;
+            quorum::write(&self.cluster, placement, write, Bytes::new(), accept).await.map_err(to_store_error)?;
         Ok(replies.iter().map(|reply| reply.feed).collect())
     }
 
     async fn read_events(&self, read: ReadEvents) -> Result<Pages, StoreError> {
-        feed::read_events(&self.cluster, read).await.map_err(failed)
+        feed::read_events(&self.cluster, read).await.map_err(to_store_error)
     }
 
     async fn count_events(&self, count: CountEvents) -> Result<Vec<EventCount>, StoreError> {
-        let place = placement_hash_of(&count.shard.partition_key());
-        let replies = quorum::read(&self.cluster, place, count).await.map_err(failed)?;
+        let placement = placement_hash_of(&count.shard.partition_key());
+        let replies = quorum::read(&self.cluster, placement, count).await.map_err(to_store_error)?;
         Ok(replies.into_iter().map(|(_, count)| count).collect())
     }
 
@@ -91,7 +91,7 @@ impl FeedStore for ClusterFeeds {
     }
 
     async fn use_lease(&self, request: UseLease) -> Result<LeaseState, StoreError> {
-        feed::use_lease(&self.cluster, &request).await.map_err(failed)
+        feed::use_lease(&self.cluster, &request).await.map_err(to_store_error)
     }
 
     fn watch(&self, shard: Shard, watched: Watched) -> Box<dyn Watch> {

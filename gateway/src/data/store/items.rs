@@ -11,7 +11,7 @@ use hayloft_proto::quorum::k2v::{
 };
 use std::time::Duration;
 
-/// The error text at the limit on waiting polls.
+/// The error message for exceeding the limit on concurrent long polls.
 pub(crate) const TOO_MANY_POLLS: &str = "too many polls are waiting at this gateway";
 
 impl From<K2vError> for DomainError {

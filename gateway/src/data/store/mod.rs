@@ -4,8 +4,8 @@
 //! happen below this interface, and replies are merged above it.
 //!
 //! Object and alias rows can also be written conditionally ([`Store::conditional`]). Every plain write of such a row goes through
-//! [`Store::put_rows`], which tracks the nodes that may have stored it. It thus applies once, even if another writer builds on it during a
-//! retry.
+//! [`Store::put_rows`], which tracks the nodes that may have stored it. A retry can then check whether the first attempt took effect,
+//! instead of applying the write twice.
 
 use crate::data::error::DomainError;
 pub mod cluster;
@@ -111,7 +111,7 @@ pub trait Conditional: Send + Sync {
     /// See [`hayloft_proto::quorum::cas::Operation::receipt`].
     fn receipt(&self) -> Option<Receipt>;
 
-    /// Makes a failed condition final. No message if the row is settled, otherwise a round trip to rewrite it.
+    /// Makes a failed condition final. Takes one round trip to rewrite the row, or none if the row is already known to be committed.
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
 }
 
@@ -140,18 +140,18 @@ pub trait EarlyRow: Send {
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError>;
 }
 
-/// The storage nodes. `place` is the hash of the rows' partition key.
+/// The storage nodes. `placement` is the hash of the rows' partition key.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// The partition that a placement hash maps to. Callers use it to batch writes by partition.
-    fn partition_of(&self, place: &Hash) -> u16;
+    fn partition_of(&self, placement: &Hash) -> u16;
 
     /// The cluster's layout. `None` for a test store.
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
         None
     }
 
-    /// Whether a capability may be used now. A test store has no older members.
+    /// Whether a capability may be used now. A test store allows all capabilities.
     fn require(&self, _capability: Capability) -> Result<(), UpgradeRequired> {
         Ok(())
     }
@@ -179,7 +179,7 @@ pub trait Store: Send + Sync + 'static {
     /// Writes rows of one partition in one transaction per node.
     async fn write_rows(
         &self,
-        place: Hash,
+        placement: Hash,
         mode: WriteMode,
         rows: Vec<RowBytes>,
     ) -> Result<WriteOutcome, StoreError>;
@@ -187,7 +187,7 @@ pub trait Store: Send + Sync + 'static {
     /// A plain write of rows of one partition, all stamped `stamp`. At least the first row must support conditional writes. One round trip.
     async fn put_rows(
         &self,
-        place: Hash,
+        placement: Hash,
         stamp: Stamp,
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
@@ -214,8 +214,8 @@ pub trait Store: Send + Sync + 'static {
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError>;
 
-    /// Stores an envelope with a reference row on a write quorum. Stragglers may hold the envelope after this returns. `Conflict` if any reply
-    /// reports one.
+    /// Stores an encoded block (`envelope`) and its reference row on a write quorum. Writes to slower nodes may keep the buffer alive after
+    /// this returns. Fails with `Conflict` if any node reports a conflict.
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError>;
 
     /// As [`Store::put_block`] followed by [`Store::put_rows`], in as little as one round trip (`common/docs/single-block.md`). If the rows are
@@ -238,11 +238,11 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Atomically stores an envelope, its reference row and rows of the partition at `place`. One round trip. Returns `None` if the operation is
+    /// Atomically stores an envelope, its reference row and rows of the partition at `placement`. One round trip. Returns `None` if the operation is
     /// unsupported. Nothing is written in that case, or if the rows are outdated.
     async fn put_single_block_object(
         &self,
-        _place: Hash,
+        _placement: Hash,
         _write: WriteRows,
         _block: Hash,
         _reference: RowBytes,
@@ -267,10 +267,10 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Adds references to blocks of one partition, on a write quorum. Returns the blocks that must be put again before anything relies on the
-    /// references. `Conflict` if any reply reports one.
+    /// references. Fails with `Conflict` if any node reports a conflict.
     async fn refer_blocks(
         &self,
-        place: Hash,
+        placement: Hash,
         references: Vec<RowBytes>,
         purpose: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError>;
@@ -279,7 +279,7 @@ pub trait Store: Send + Sync + 'static {
     /// block, returns the ciphertext.
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError>;
 
-    /// The `len` plain bytes of an encrypted block, from the nearest node that has a good copy. `key` must not be masked.
+    /// The `len` plain bytes of an encrypted block, from the nearest node that has a good copy. Any SSE-C mask must be removed from `key`.
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
         let stored = self.get_block(block, key.stored_len()).await?;
         key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))

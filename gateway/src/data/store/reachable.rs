@@ -4,7 +4,7 @@
 //! All writes are rejected, including read repairs and write-backs, so that no write is ever based on a stale row.
 
 use super::cluster::ClusterStore;
-use super::error::failed;
+use super::error::to_store_error;
 use super::feed::FeedStore;
 use super::items::K2vStore;
 use super::refusing::{Refusing, no_quorum};
@@ -45,12 +45,12 @@ impl ReachableStore {
     }
 }
 
-async fn read<M>(cluster: &Cluster, place: Hash, message: M) -> Result<Replies<M::Reply>, StoreError>
+async fn read<M>(cluster: &Cluster, placement: Hash, message: M) -> Result<Replies<M::Reply>, StoreError>
 where
     M: Message + Clone,
     Stale<M>: Message<Reply = M::Reply>,
 {
-    let all = reachable::read(cluster, place, &message, &Stale(message.clone())).await.map_err(failed)?;
+    let all = reachable::read(cluster, placement, &message, &Stale(message.clone())).await.map_err(to_store_error)?;
     // Report a write quorum so that callers skip the write-back, which cannot succeed offline.
     Ok(Replies { all, from_write_quorum: true })
 }
@@ -96,8 +96,8 @@ fn map_block_error(error: StoreError) -> StoreError {
 
 #[async_trait]
 impl Store for ReachableStore {
-    fn partition_of(&self, place: &Hash) -> u16 {
-        self.quorum_store.partition_of(place)
+    fn partition_of(&self, placement: &Hash) -> u16 {
+        self.quorum_store.partition_of(placement)
     }
 
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
