@@ -21,7 +21,7 @@ use std::time::Duration;
 const ROUNDS_PER_SET: u64 = 3;
 /// The test waits for a full recovery after this many rounds, even if no data was destroyed.
 const RECOVER_EVERY: u64 = 4;
-/// Node settings with short delays, except for those that guard against delayed messages.
+/// Node settings that speed up background work. The delays that protect against late messages stay long.
 const SETTINGS: &str = "[workers]
 anti_entropy_interval = \"15s\"
 drop_delay = \"1s\"

@@ -91,7 +91,7 @@ impl<'a> Scan<'a> {
         Ok((page.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect(), page.next))
     }
 
-    /// Searches the other store's first `max_pages` pages for `key`, or else for any object. This needs no permission to read objects.
+    /// Searches the other store's first `max_pages` pages for `key`, or for any object if `key` is `None`. Needs only list permission.
     pub(crate) async fn find(
         &self,
         key: Option<&str>,

@@ -160,7 +160,7 @@ impl Meter {
         }
         let seconds = ended.saturating_sub(measure_from).as_secs_f64();
         let case = finish(name, concurrency, seconds, &total, &before, &after);
-        println!("{}{}", self.label, line(&case));
+        println!("{}{}", self.label, summary_line(&case));
         Ok((case, next.load(Ordering::Relaxed).min(max_ops)))
     }
 }
@@ -202,7 +202,7 @@ fn finish(
     }
 }
 
-fn line(case: &Case) -> String {
+fn summary_line(case: &Case) -> String {
     let row = case.row();
     let mut text =
         format!("{:<20} {:>9} op/s {:>9} MB/s  p50 {} p99 {}", row[0], row[3], row[4], row[5], row[7]);

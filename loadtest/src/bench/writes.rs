@@ -62,7 +62,7 @@ pub async fn run(env: &Env, args: &WritesArgs) -> Result<()> {
 }
 
 async fn upload(env: &Env, s3: &S3, (size, count): (u64, u64)) -> Result<()> {
-    // Contents follow from the key, so new keys keep the blocks from being deduplicated.
+    // Content is generated from the key, so unique keys prevent block deduplication.
     let run = env.random_u64();
     for index in 0..count {
         let key = format!("writes-{run:x}/{index:08}");

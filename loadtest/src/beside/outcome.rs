@@ -13,7 +13,7 @@ pub(super) const DAEMONS: &str = "daemons";
 /// Everything that was measured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Outcome {
-    /// When it began, RFC 3339.
+    /// The start time of the run, in RFC 3339 format.
     pub(super) date: String,
     pub(super) machine: Machine,
     pub(super) copies: usize,
@@ -156,8 +156,8 @@ impl Outcome {
     /// The table's footnotes, one for each store.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        for StoreResult { name, version, promise, failures, .. } in &self.stores {
-            notes.push(format!("{name} ({version}): {}", promise.text));
+        for StoreResult { name, version, promise: durability, failures, .. } in &self.stores {
+            notes.push(format!("{name} ({version}): {}", durability.text));
             notes.extend(failures.iter().map(|failure| format!("{name} FAILED: {failure}")));
         }
         notes
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_read_well() {
+    fn formats_case_titles_and_numbers() {
         assert_eq!(title("download/64MiB/c1/again"), "download 64MiB again, 1 client");
         assert_eq!(title("list/10000"), "list 10000");
         assert_eq!([0.44, 12.6, 999.6, 1_234_567.0].map(number), ["0.4", "13", "1,000", "1,234,567"]);

@@ -30,7 +30,7 @@ pub struct CausalWrite {
     pub ended: Ended,
 }
 
-/// What one read of a key showed.
+/// A read of one key, with the values that it returned (`shown`).
 #[derive(Clone, Debug)]
 pub struct CausalRead {
     pub key: String,
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_must_receive_acknowledged_values_unless_superseded() {
+    fn a_poller_must_receive_acknowledged_values_unless_superseded() {
         let writes = [
             write(1, &[], 0, Ended::Acked(at(1))),
             write(2, &[1], 2, Ended::Acked(at(3))),

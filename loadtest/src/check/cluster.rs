@@ -53,7 +53,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// What the index says that the node holds of a block.
+    /// The node's share of a block according to its index: the whole block, one fragment, or nothing.
     pub(super) fn share(&self, block: &Hash) -> Share {
         match self.fragments.get(block) {
             Some(index) => Share::Fragment(*index),
@@ -77,7 +77,7 @@ impl ClusterView {
         self.nodes.iter().filter(|node| set.contains(&node.id)).collect()
     }
 
-    /// The nodes that are to hold a block.
+    /// The replica set of a block, without lost nodes.
     pub(super) fn holders_of(&self, block: &Hash) -> Vec<&NodeView> {
         // A block is in the same partition as its reference rows, whose partition key is the block's hash.
         self.holders(self.layout.partition_of_key(&block.0))

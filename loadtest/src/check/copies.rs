@@ -16,12 +16,12 @@ pub fn copies(view: &ClusterView) -> Vec<String> {
             needed.entry(*block).or_default().insert(version);
         }
     };
-    let wanted: BTreeSet<VersionId> =
+    let live_versions: BTreeSet<VersionId> =
         view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
     for node in &view.nodes {
         node.wanted.iter().for_each(|(version, blocks)| need(*version, blocks));
         // Match manifests against the live versions of all nodes, because a manifest and its object row may be on different nodes.
-        let manifests = node.manifests.iter().filter(|(version, _)| wanted.contains(version));
+        let manifests = node.manifests.iter().filter(|(version, _)| live_versions.contains(version));
         manifests.for_each(|(version, blocks)| need(*version, blocks));
     }
     let mut violations = Vec::new();
@@ -45,7 +45,7 @@ fn share_violation(view: &ClusterView, holder: &NodeView, block: &Hash) -> Optio
     let class = if holder.standard.contains(block) { StorageClass::Standard } else { StorageClass::Coded };
     let target = view.layout.target_share(holder.id, view.layout.partition_of_key(&block.0), class);
     let (name, held) = (&holder.name, holder.share(block));
-    // A block stays whole if its fragment would save nothing.
+    // A block stays whole if its fragment would save no space.
     let stays_whole = held == Share::Whole && target != Share::Nothing && !holder.trimmable.contains(block);
     match holder.copies.get(block) {
         Some(Some(defect)) => Some(format!("{name} has a bad copy of block {block}: {defect}")),

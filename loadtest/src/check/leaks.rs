@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// Returns one line for each leak. Uncommitted versions are collected only after an hour, so their references and the queued work for them count as
 /// leaks only if `uncommitted` is set.
 pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
-    let wanted: BTreeSet<VersionId> =
+    let live_versions: BTreeSet<VersionId> =
         view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
     let mut violations = Vec::new();
     for node in &view.nodes {
@@ -19,10 +19,10 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
             }
         }
         if uncommitted {
-            for (block, version) in node.references.iter().filter(|(_, version)| !wanted.contains(version)) {
+            for (block, version) in node.references.iter().filter(|(_, version)| !live_versions.contains(version)) {
                 violations.push(format!("{name}: reference of unwanted version {version} to block {block}"));
             }
-            for version in node.manifests.keys().filter(|version| !wanted.contains(version)) {
+            for version in node.manifests.keys().filter(|version| !live_versions.contains(version)) {
                 violations.push(format!("{name}: manifest of unwanted version {version}"));
             }
         }
@@ -40,7 +40,7 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
             // A block of uncommitted versions may exist on no node. It stays queued until those versions are dropped.
             let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
             let is_uncommitted =
-                versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
+                versions.peek().is_some() && versions.all(|(_, version)| !live_versions.contains(version));
             if uncommitted || !is_uncommitted {
                 violations.push(format!("{name}: block {block} is still queued for a check"));
             }

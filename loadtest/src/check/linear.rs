@@ -9,7 +9,7 @@ use super::violation::{Fault, Violation};
 use hayloft_common::map::HashSet;
 use std::time::Duration;
 
-/// What a key holds: the number of a write, or nothing.
+/// A key's value: the number of the write that set it, or `None` if the key is absent.
 pub type Value = Option<u64>;
 
 /// An operation's precondition on the current value.

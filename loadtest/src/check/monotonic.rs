@@ -11,7 +11,7 @@
 //! deletes.
 //!
 //! One exception: a write may take effect more than once before it is acknowledged. A gateway that finds a newer row repeats its write with a higher
-//! stamp, so readers may see it, then the newer row, then it again. Each read of an unacknowledged write is therefore its own zone.
+//! timestamp, so readers may see the write, the newer row, then the write again. Each read of an unacknowledged write is therefore its own zone.
 
 use super::violation::{Fault, Violation};
 use crate::history::{KeyHistory, Outcome, State};

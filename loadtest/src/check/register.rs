@@ -1,7 +1,7 @@
 //! Checks read-after-write consistency. Each key is modelled as a register that is initially absent.
 //!
 //! A read may return a write's value if the write began before the read ended, and no acknowledged write lies entirely between the two. A write with
-//! an unknown outcome may or may not have happened; while it is open, it may take effect at any later time. A delete writes absence.
+//! an unknown outcome may or may not have happened; if it has no end time, it may take effect at any later time. A delete writes `Absent`.
 
 use super::violation::{Fault, Violation};
 use crate::history::{KeyHistory, Outcome, Read, State, Write};
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_unknown_write_may_surface_late_but_a_closed_one_may_not() {
+    fn an_unknown_write_may_take_effect_late_only_if_it_has_no_end_time() {
         let later = acked(generation(3), 7, 8);
         let open = [acked(generation(1), 1, 2), unknown(generation(2), 3, None), later];
         assert!(is_allowed(&open, generation(2), 9, 10));

@@ -2,7 +2,7 @@
 //! node's *share* of a block is the whole block, one erasure-coded fragment, or nothing.
 //!
 //! In the replica set that serves reads, either a write quorum holds the reference and the whole block, or every member holds the
-//! reference and its minimum share. The stored bytes must also rebuild the block without each zone in turn.
+//! reference and its minimum share. The block must also be reconstructible from the stored bytes if any one zone is left out.
 
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
@@ -41,7 +41,7 @@ pub fn shares(block: &Hash, acknowledged: &BTreeSet<VersionId>, members: &[Holde
     if !violations.is_empty() || acknowledged.is_empty() || members.iter().any(is_unread) {
         return violations;
     }
-    // After the allowed loss, the block need not survive another one.
+    // If a member has already lost data, test only the loss of its zone: P3 does not cover a second failure.
     let has_loss = members.iter().any(|member| member.is_excused);
     let at_risk = members.iter().filter(|member| member.is_excused || !has_loss);
     for zone in at_risk.map(|member| &member.zone).collect::<BTreeSet<_>>() {
@@ -63,7 +63,7 @@ fn is_safe(version: &VersionId, members: &[Holder]) -> bool {
         || members.iter().all(|member| holds(member, member.minimum))
 }
 
-/// Succeeds if a whole copy, or else two fragments, give the bytes that `block` names.
+/// Succeeds if a whole copy, or else two fragments, decode to bytes whose hash is `block`.
 fn rebuild(block: &Hash, stored: &[&Bytes]) -> Result<(), String> {
     let whole = stored.iter().find(|bytes| fragment::index_of(bytes).is_none());
     let envelope = match (whole, stored) {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_parity_is_found_without_either_half() {
+    fn corrupt_parity_fails_the_rebuild_of_either_data_fragment() {
         let mut members = members(CODED, CODED);
         let mut parity = members[2].stored.take().unwrap().to_vec();
         assert_eq!(check(&members), Vec::<String>::new(), "a disk that does not answer proves nothing");

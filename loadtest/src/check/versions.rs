@@ -1,6 +1,6 @@
 //! Checks the versions of one key: a version exists until it is deleted and never returns afterwards, and the newest is the current object.
 //!
-//! The ids of versions and delete markers are in the order in which these were written.
+//! The ids of versions and delete markers sort in write order.
 
 use crate::history::Outcome;
 use hayloft_common::id::VersionId;
@@ -114,7 +114,7 @@ impl Checker<'_> {
     }
 
     /// Whether a delete marker newer than `version` may exist.
-    fn may_be_deleted(&self, version: VersionId, read: &Event) -> bool {
+    fn may_have_newer_marker(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().filter(|event| event.may_take_effect() && event.start <= read.end).any(|event| {
             match event.op {
                 VersionOp::Created { version: None, is_marker } => is_marker,
@@ -142,7 +142,7 @@ impl Checker<'_> {
             }
             VersionOp::ReadObject(None) => {
                 let objects = self.required(event).into_iter().filter(|(_, is_marker)| !is_marker);
-                let lost = objects.map(|(version, _)| version).find(|v| !self.may_be_deleted(*v, event))?;
+                let lost = objects.map(|(version, _)| version).find(|v| !self.may_have_newer_marker(*v, event))?;
                 Some(format!(
                     "there is no object, though version {lost} exists and no delete marker is newer"
                 ))
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_object_is_the_newest_that_is_left() {
+    fn the_current_object_is_the_newest_remaining_version() {
         use Outcome::{Acked, Unknown};
         let object = |n: Option<u64>| (VersionOp::ReadObject(n.map(id)), Acked);
         assert_eq!(

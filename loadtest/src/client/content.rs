@@ -1,4 +1,4 @@
-//! Deterministic object content: seeded pseudo-random bytes that can be made again from any offset.
+//! Deterministic object content: seeded pseudo-random bytes that can be regenerated from any offset.
 //!
 //! A key, a generation and a length determine an object's bytes, so any range can be verified without storing it. The bytes are incompressible and no
 //! two blocks are equal, so compression and deduplication cannot skew a measurement. The generator is not cryptographic.
@@ -86,8 +86,8 @@ impl Content {
             let expected = &mut expected[..piece.len()];
             self.fill(at, expected);
             if expected != piece {
-                let inside = expected.iter().zip(piece).take_while(|(a, b)| a == b).count();
-                return Some(at + inside as u64);
+                let matching_bytes = expected.iter().zip(piece).take_while(|(a, b)| a == b).count();
+                return Some(at + matching_bytes as u64);
             }
             at += piece.len() as u64;
         }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_byte_is_found_where_it_is() {
+    fn reports_the_offset_of_the_first_wrong_byte() {
         let content = Content::of("k", 1, 10_000);
         let mut data = content.chunk(0, 10_000).to_vec();
         assert_eq!(content.first_difference(0, &data), None);

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_addresses_are_taken() {
+    fn only_http_urls_are_accepted() {
         assert_eq!(host_of("http://127.0.0.1:3904/").unwrap(), "127.0.0.1:3904");
         assert!(host_of("https://a:1").is_err() && host_of("127.0.0.1:3904").is_err());
     }

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Largest answer that is read into memory.
+/// Largest response body that is read into memory.
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// The endpoints, credentials and bucket of a client.
@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_written_as_signatures_need_them() {
+    fn dates_use_the_sigv4_format() {
         assert_eq!(amz_date(1_369_353_600_000_000).unwrap(), "20130524T000000Z");
     }
 

@@ -126,7 +126,7 @@ impl S3 {
         etag(&self.run(call).await?.0)
     }
 
-    /// Reads a whole object without comparing it. Returns how long the first byte of its content took, and the download's result.
+    /// Reads a whole object without comparing it. Returns the time to the first body byte, and the download's result.
     pub async fn get_timed(&self, key: &str) -> Result<(Duration, Download), Error> {
         let start = self.env.now();
         let mut reply = self.with_deadline(0, self.start(Call::object(Method::GET, key))).await?;
@@ -246,7 +246,7 @@ impl S3 {
         self.run(Call::object(Method::DELETE, key)).await.map(|_| ())
     }
 
-    /// Deletes at most 1000 objects in one request; the first one refused becomes the error.
+    /// Deletes at most 1000 objects in one request. Returns the first per-key error, if any.
     pub async fn delete_objects(&self, keys: &[String]) -> Result<(), Error> {
         let xml = xml::delete_objects(keys);
         let call = Call {
@@ -304,7 +304,7 @@ impl S3 {
         self.run(call).await.map(|_| ())
     }
 
-    /// Copies an object of this bucket if its ETag is still `etag`, with other user metadata.
+    /// Copies an object of this bucket if its ETag is still `etag`, replacing its user metadata.
     pub async fn copy_if(
         &self,
         from: &str,

@@ -102,7 +102,7 @@ impl Links {
         Ok(Self { shared, names: Arc::new(names) })
     }
 
-    /// Sets how bytes travel from `from` to `to`, also on connections that are open.
+    /// Sets the link conditions from `from` to `to`. They also apply to open connections.
     pub fn set(&self, from: &str, to: &str, rule: Rule) {
         self.shared.rules.send_modify(|rules| {
             rules.insert((from.to_owned(), to.to_owned()), rule);

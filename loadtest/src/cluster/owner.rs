@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_is_known_by_its_configuration() {
+    fn a_daemon_is_identified_by_its_config_path() {
         let dir = Path::new("/d/data");
         let line = |config: &str| format!("hayloft-storage\0--config\0{config}\0").into_bytes();
         assert_eq!(daemon(&line("/d/data/storage2/config.toml"), dir), Some("storage2".into()));

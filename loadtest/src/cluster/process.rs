@@ -68,7 +68,7 @@ pub fn is_running(pid: u32) -> bool {
 }
 
 impl Processes {
-    /// Takes the cluster of `file`. Binaries that are not given are searched in this executable's directory, then in PATH.
+    /// Reads the cluster file. Binaries that are not given are searched in this executable's directory, then in PATH.
     pub fn new(file: &Path, gateway_bin: Option<PathBuf>, storage_bin: Option<PathBuf>) -> Result<Self> {
         Ok(Self {
             cluster: Cluster::read(file)?,
@@ -93,7 +93,7 @@ impl Processes {
             .collect()
     }
 
-    /// What the cluster file says of a daemon.
+    /// The daemon's entry in the cluster file.
     pub fn member(&self, daemon: Daemon) -> Result<&Member> {
         let list = match daemon.role {
             Role::Gateway => &self.cluster.gateways,
@@ -113,7 +113,7 @@ impl Processes {
         self.mark_stopped(daemons)
     }
 
-    /// Asks a daemon to stop, if it runs, and waits until it is gone.
+    /// Sends SIGTERM to a daemon, if it is running, and waits until it has exited.
     pub async fn stop(&mut self, daemon: Daemon) -> Result<()> {
         let pids = self.pids_of(&[daemon])?;
         for pid in &pids {
@@ -136,7 +136,7 @@ impl Processes {
 
     fn pids_of(&self, daemons: &[Daemon]) -> Result<Vec<u32>> {
         let pids = daemons.iter().map(|daemon| Ok(self.member(*daemon)?.pid));
-        // 0 marks a daemon that this tool has stopped, since its id may have been reused.
+        // 0 marks a daemon that this tool has stopped, and must not signal: its old process id may have been reused.
         pids.filter(|pid| !matches!(pid, Ok(0))).collect()
     }
 

@@ -10,7 +10,7 @@ use crate::workload::{Keys, WorkloadContext, observe};
 use anyhow::{Context as _, Result, bail};
 use jiff::fmt::rfc2822::DateTimeParser;
 
-const MINUTE: i64 = 60_000;
+const MINUTE_MS: i64 = 60_000;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     setup.gateways(2).await?;
@@ -52,7 +52,7 @@ async fn last_modified(setup: &Testbed, ctx: &WorkloadContext, key: &str) -> Res
         .parse_timestamp(&modified)
         .with_context(|| format!("Last-Modified {modified:?}"))?;
     let now = i64::try_from(setup.env.wall_micros())? / 1000;
-    if (time.as_millisecond() - now).abs() > MINUTE {
+    if (time.as_millisecond() - now).abs() > MINUTE_MS {
         bail!("an object written now has Last-Modified {modified}");
     }
     Ok(modified)

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The time allowed for read repair.
 const REPAIR_TIME: Duration = Duration::from_secs(10);
-/// The maximum number of damaged files. The others cover reads of intact files.
+/// The maximum number of damaged files. The rest stay intact, so that reads of undamaged blocks are tested too.
 const MAX_FILES: usize = 100;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {

@@ -118,7 +118,7 @@ impl Comparer<'_> {
             self.warnings.lock().insert(ACL_DENIED.to_owned());
         }
         let changed_locally = match self.origin.mark_in(&local) {
-            // If the origin is unchanged since the import, any difference is a later local change.
+            // The import mark records the origin's attributes at import time. If they are unchanged, any difference is a local change.
             Some(mark) => mark == self.origin.mark(&remote),
             None => self.is_later(ours, remote_head.head.version.modified_ms),
         };

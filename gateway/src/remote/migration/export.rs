@@ -181,7 +181,7 @@ impl Export<'_> {
         })
     }
 
-    /// Exports the keys that have changed after a position in the feed. After a gap, it returns no position.
+    /// Exports the keys that have changed after a position in the feed. Returns no new position if the feed has lost events since then.
     async fn changes(&self, position: &str) -> Result<ExportedObjects, DomainError> {
         let Some(changes) = follow::changes(self.gateway, self.bucket, position).await? else {
             return Ok(ExportedObjects::default());
@@ -203,7 +203,7 @@ impl Export<'_> {
         };
         self.warn_about_omissions(&head);
         let update = self.copier.update(key, &head).await;
-        // A client's concurrent write is not an export failure, and has its own event.
+        // A client's concurrent write is not an export failure, and its own feed event will export the key again.
         if update.is_err() && !is_unchanged(Some(&head), self.head(key).await?.as_ref()) {
             return Ok(Update::Sent { bytes: 0 });
         }
@@ -230,11 +230,11 @@ impl Export<'_> {
             next = Some(local_objects[last].key.clone());
         }
         let (mut remote_objects, next_remote_page) = scan.counterparts(after).await?;
-        let is_complete = after.unwrap_or(scan.from).is_empty() && next_remote_page.is_none();
+        let is_listing_complete = after.unwrap_or(scan.from).is_empty() && next_remote_page.is_none();
         let mut work = Vec::new();
         for ours in &local_objects {
             let theirs = remote_objects.remove(&ours.key);
-            work.push(async move { (&ours.key, self.update(ours, theirs, is_complete).await) });
+            work.push(async move { (&ours.key, self.update(ours, theirs, is_listing_complete).await) });
         }
         let (mut exported, first_sent) = run_all(work, failures, MAX_CONSECUTIVE_FAILURES).await?;
         let first_sent = local_objects.iter().find(|ours| Some(&ours.key) == first_sent).cloned();
@@ -243,9 +243,9 @@ impl Export<'_> {
     }
 
     /// Uploads an object unless the other store has the same content.
-    async fn update(&self, ours: &ObjectEntry, theirs: Option<ObjectVersion>, is_complete: bool) -> Outcome {
+    async fn update(&self, ours: &ObjectEntry, theirs: Option<ObjectVersion>, is_listing_complete: bool) -> Outcome {
         let theirs = match theirs {
-            None if !is_complete => {
+            None if !is_listing_complete => {
                 self.copier.scan(PAGE).find(Some(&ours.key), LOOKUP_PAGES).await?.map(|found| found.version)
             }
             theirs => theirs,

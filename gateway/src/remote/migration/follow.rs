@@ -33,7 +33,7 @@ pub(super) async fn open(gateway: &Gateway, bucket: &Bucket) -> Result<Option<St
     }
 }
 
-/// Waits briefly for changes after `position`. `None` if the feed has a gap there.
+/// Waits briefly for changes after `position`. `None` if the feed has lost events since then.
 pub(super) async fn changes(
     gateway: &Gateway,
     bucket: &Bucket,

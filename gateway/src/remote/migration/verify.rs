@@ -98,7 +98,7 @@ pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Com
     }
 }
 
-fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
+fn has_same_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
     // Empty objects match regardless of ETag, because MinIO gives an encrypted empty object an opaque one.
     let is_empty = |version: &ObjectVersion| version.size == 0 && !version.is_marker();
     (is_empty(&ours.version) && is_empty(theirs))
@@ -107,7 +107,7 @@ fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
 
 /// Removes and returns the local version with the content of `theirs`. If several match, picks the closest modification time.
 fn take_copy<'a>(unmatched: &mut Vec<&'a VersionEntry>, theirs: &ObjectVersion) -> Option<&'a VersionEntry> {
-    let candidates = unmatched.iter().enumerate().filter(|(_, ours)| has_content(ours, theirs));
+    let candidates = unmatched.iter().enumerate().filter(|(_, ours)| has_same_content(ours, theirs));
     let nearest = candidates
         .min_by_key(|(_, ours)| (ours.version.modified_ms / 1000).abs_diff(theirs.modified_ms / 1000));
     nearest.map(|(index, _)| index).map(|index| unmatched.remove(index))
@@ -207,7 +207,7 @@ impl Page<'_> {
             return Ok(false);
         }
         let history = history_of(&*self.comparer.origin.remote, &ours.key).await?;
-        Ok(history.iter().any(|theirs| has_content(ours, &theirs.version)))
+        Ok(history.iter().any(|theirs| has_same_content(ours, &theirs.version)))
     }
 
     /// Compares a current object of the origin with the versions of its key here.
@@ -215,7 +215,7 @@ impl Page<'_> {
         let (ObjectEntry { key, version: theirs }, comparer) = (entry, &self.comparer);
         if let Some(ours) = current(versions) {
             // An exported object may have another ETag in the origin.
-            if has_content(ours, theirs)
+            if has_same_content(ours, theirs)
                 || (ours.version.size == theirs.size
                     && comparer.origin.remote.is_copy_of(key, &ours.version.etag).await?)
             {

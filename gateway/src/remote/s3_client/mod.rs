@@ -43,7 +43,7 @@ const STORAGE_CLASS: &str = "x-amz-storage-class";
 const S3_VERSION_FORMAT: (&str, &str) = ("x-goog-interop-list-objects-format", "enabled");
 
 /// The detected behavior of each remote bucket, keyed by endpoint, bucket and access key.
-type Buckets = BTreeMap<(Remote, String, String), Arc<Mutex<RemoteBehavior>>>;
+type BehaviorByBucket = BTreeMap<(Remote, String, String), Arc<Mutex<RemoteBehavior>>>;
 
 /// Connects to other stores over HTTP.
 pub struct S3Connector {
@@ -52,7 +52,7 @@ pub struct S3Connector {
     part_size: u64,
     /// Keyed by trusted CA certificates; `None` for the system's.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
-    behavior: Mutex<Buckets>,
+    behavior: Mutex<BehaviorByBucket>,
 }
 
 impl S3Connector {
@@ -293,7 +293,7 @@ impl RemoteBucket for S3Bucket {
             Acls::Supported => {}
         }
         let reply = self.http.request(&Call::get(key, &query(Some("acl"), version))).await?;
-        // MinIO ignores the version here, and so finds no key whose latest version is a delete marker.
+        // MinIO ignores the version ID here, so it returns `NoSuchKey` if the key's latest version is a delete marker.
         if reply.is_not_implemented() || (version.is_some() && reply.has_code("NoSuchKey")) {
             return Ok(Some(RemoteAcl::default()));
         }

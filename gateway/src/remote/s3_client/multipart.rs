@@ -30,7 +30,7 @@ pub(super) enum Completion {
     PartsRefused(DomainError),
 }
 
-/// Aborts a recorded upload. Its record stays until the store has confirmed that.
+/// Aborts an upload. Its journal record is kept until the store has confirmed the abort.
 pub(crate) async fn discard_upload(
     store: &dyn RemoteBucket,
     journal: &Journal,
@@ -94,9 +94,9 @@ impl Multipart<'_> {
         let had_source_header =
             self.unfinished().await?.iter().any(|upload| Some(&upload.fingerprint) == fingerprint.as_ref());
         let behavior = &self.store.http.behavior;
-        let has_other_etags =
+        let has_nonstandard_etags =
             self.store.has_opaque_etags() || behavior.lock().has_nonstandard_multipart_etags;
-        if source_headers.is_none() || (keeps_etag && !has_other_etags && !had_source_header) {
+        if source_headers.is_none() || (keeps_etag && !has_nonstandard_etags && !had_source_header) {
             match self.send_with(prepared, &prepared.plain_headers()).await? {
                 Completion::Done { etag, .. } if etag.as_deref() != Some(prepared.etag()) => {
                     behavior.lock().has_nonstandard_multipart_etags |= keeps_etag;

@@ -44,11 +44,11 @@ impl Variant {
         variant
     }
 
-    /// The variants that may avoid a refusal of this one, the likeliest first.
+    /// The variants to try after the store refused this one, most promising first.
     fn alternatives(&self, sent: Pairs<'_>, refusal: &Reply, may_encrypt: bool) -> Vec<Self> {
         let optional: Vec<_> = sent.iter().filter_map(|(name, _)| Attribute::of_header(name)).collect();
         if refusal.is_denied() {
-            // SSE-S3 must not replace a default KMS key that this access key may not use.
+            // Do not retry with SSE-S3 after a KMS denial: that would bypass the bucket's default KMS key.
             let encrypted = (may_encrypt && !refusal.mentions("kms") && !refusal.mentions("tagging"))
                 .then(|| Self { adds_encryption: true, ..self.clone() });
             let untagged = optional
@@ -157,7 +157,7 @@ impl S3Bucket {
         });
     }
 
-    /// The attributes that an object lacks after it was uploaded without `omitted`.
+    /// The attributes missing from an uploaded object: those `omitted` from the request, and those that the store dropped silently.
     pub(super) async fn unsupported(
         &self,
         key: &str,

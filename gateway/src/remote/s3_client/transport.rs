@@ -21,14 +21,14 @@ use tokio::time::{Instant, sleep};
 /// Longest listing or other document that is read.
 const MAX_DOCUMENT: usize = 16 << 20;
 /// Reads get few retries, because a client may be waiting and has its own retries.
-const READS: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
+const READ_RETRIES: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
 /// Writes get more retries, because a failed write ends an export.
-const WRITES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
+const WRITE_RETRIES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
 /// Caps `Retry-After`, so that a bad value cannot suspend replication for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The jitter with which requests resume after a pause. If the first one is throttled again, most others have not been sent yet.
-const RESUME_SPREAD_MS: u64 = 1000;
+const RESUME_JITTER_MS: u64 = 1000;
 /// The bytes charged to the bandwidth limit for a request's headers.
 const HEADER_BYTES: usize = 700;
 /// The longest pause before the first retry. It doubles with each attempt.
@@ -49,7 +49,7 @@ const REQUEST_CODES: [&str; 10] = [
     "TokenRefreshRequired",
 ];
 /// Error codes by which a store rejects an object key as invalid.
-const NAME_CODES: [&str; 5] = [
+const INVALID_KEY_CODES: [&str; 5] = [
     "InvalidObjectName",
     "InvalidURI",
     "KeyTooLongError",
@@ -134,7 +134,7 @@ impl Reply {
     }
 
     pub(super) fn is_invalid_name(&self) -> bool {
-        NAME_CODES.iter().any(|code| self.has_code(code))
+        INVALID_KEY_CODES.iter().any(|code| self.has_code(code))
     }
 
     pub(super) fn is_object_error(&self) -> bool {
@@ -257,7 +257,7 @@ impl Transport {
             let now = Instant::now();
             let pause = self.behavior.lock().pause.clone();
             let Some((until, refusal)) = pause.filter(|(until, _)| *until > now) else { return Ok(()) };
-            let wait = until - now + Duration::from_millis(self.env.random_u64() % RESUME_SPREAD_MS);
+            let wait = until - now + Duration::from_millis(self.env.random_u64() % RESUME_JITTER_MS);
             let too_long = || unexpected(format!("requests are paused, as the store has asked: {refusal}"));
             *budget = budget.checked_sub(wait).ok_or_else(too_long)?;
             sleep(wait).await;
@@ -335,7 +335,7 @@ impl Transport {
         body: impl Fn() -> ResponseBody,
         streams: impl Fn(&Response<Received>) -> bool,
     ) -> Result<Result<Response<Received>, Reply>, DomainError> {
-        let mut retries = if call.method.is_safe() { READS } else { WRITES };
+        let mut retries = if call.method.is_safe() { READ_RETRIES } else { WRITE_RETRIES };
         let (mut attempt, mut pause, mut form) = (1, BACKOFF, CanonicalForm::Encoded);
         loop {
             self.wait_for_pause(&mut retries.max_wait).await?;
