@@ -178,7 +178,7 @@ impl RpcError {
         matches!(self, Self::Remote { code: RemoteCode::Conflict, .. })
     }
 
-    /// Whether the peer is only unreachable or not ready, which resolves without action. [`Self::StaleEpoch`] needs a newer layout.
+    /// Whether a plain retry may succeed. [`Self::StaleEpoch`] is not transient, because the caller must first adopt the newer layout.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Timeout | Self::Overloaded { .. } | Self::StaleKeys { .. } => {

@@ -3,7 +3,7 @@
 //! 1. [`message`]: every request and reply.
 //! 2. [`roster`]: which keys are members, and their identities.
 //! 3. [`transport`]: authenticated, multiplexed connections, the connection pool and the server.
-//! 4. [`cluster`]: the layout in force, and one typed call to one node.
+//! 4. [`cluster`]: the active layout, and one typed call to one node.
 //! 5. [`quorum`]: operations on several replicas.
 //! 6. [`membership`]: gossip, and consensus on the next layout.
 //!
@@ -11,7 +11,7 @@
 
 /// The oldest protocol version that this release speaks. The crate's README lists the versions.
 pub const PROTOCOL_MIN: u16 = 1;
-/// The newest one. Two peers use the newest that both know.
+/// The newest protocol version that this release speaks. Two peers negotiate the highest common version.
 pub const PROTOCOL_MAX: u16 = 3;
 
 pub mod admin;

@@ -11,9 +11,9 @@ use std::time::Duration;
 pub const MAX_HEAD: u32 = 16 << 20;
 /// Largest data frame that is accepted, in bytes.
 pub const MAX_DATA_FRAME: u32 = 256 << 10;
-/// The size of data frames on a local socket, sent and accepted. A block fits in one frame, which delays other frames only briefly there.
+/// The size of data frames on a local socket, sent and accepted. A block fits in one frame: head-of-line blocking is brief on such a socket.
 pub const LOCAL_DATA_FRAME: u32 = 2 << 20;
-/// What a frame may hold besides a head or data: its header, method, deadline, trace context, length.
+/// The maximum bytes that a frame adds to its head or data: header, method, deadline, trace context and length.
 pub const FRAME_OVERHEAD: u32 = 64;
 /// Largest hello message of the handshake, in bytes, including a member's credential. Releases before 0.3 accept 1,024.
 pub const MAX_HELLO: usize = 4096;
@@ -39,12 +39,12 @@ pub struct Limits {
     pub data_frame: u32,
     /// The initial flow control window of a body, in bytes. A block fits, so that it costs no extra round trip.
     pub stream_window: u32,
-    /// The flow control window that all incoming bodies share, though each gets at least `stream_window`. 1 Gbit/s × 200 ms = 25 MB.
+    /// The flow control window that all incoming bodies share, though each gets at least `stream_window`. The default covers 1 Gbit/s at 200 ms.
     pub body_budget: u32,
     /// The total bytes of padding that a gateway process may send to warm up bulk connections to distant nodes. With 0 there is no warm-up, and
     /// bulk connections are opened on first use.
     pub padding: usize,
-    /// Calls in flight that the peer may have.
+    /// The maximum number of concurrent calls from the peer.
     pub max_streams: u32,
     /// The limits on bytes of unwritten small frames, and on calls waiting for a stream. Beyond either, new calls fail with
     /// [`crate::error::RpcError::Overloaded`].
@@ -77,7 +77,7 @@ pub struct Limits {
 pub struct Sparse {
     /// Up to this many storage nodes, every member gossips with all of them and stays connected.
     pub above: usize,
-    /// The maximum number of neighbours on each side, at distances 1, 2, 4 and so on. 1 makes a plain ring.
+    /// The maximum number of neighbours on each side in the ring of nodes, at distances 1, 2, 4 and so on. 1 makes a plain ring.
     pub strides: u32,
     /// A connection between storage nodes is closed after one to two such periods without a call.
     pub idle: Duration,

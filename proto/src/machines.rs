@@ -14,7 +14,7 @@ const MIN_KEY_DIGITS: usize = 8;
 /// many invitations. Unlisted ones become void anyway when the gateway's key is revoked.
 const MAX_OWN_INVITATIONS: usize = 16;
 
-/// What an operator's name refers to.
+/// The machine or invitation that a name or key prefix resolves to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Target {
     Machine(Machine),
@@ -72,7 +72,7 @@ pub fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine>
             groups.push(members);
             continue;
         }
-        // Several machines share the name. The keys of each were added by the same entries.
+        // Several machines share the name. Tell them apart by credential: the roster entries that admitted a machine's keys.
         let mut by_credential: BTreeMap<Vec<u8>, Vec<&RosterMember>> = BTreeMap::new();
         for member in members {
             by_credential.entry(roster.credential(member.id)).or_default().push(member);

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 /// A store with its daemons.
 pub(super) struct Store {
-    /// `hayloft` or the peer's name.
+    /// `hayloft` or the name of the store that it is compared with.
     pub(super) name: String,
     pub(super) daemons: Vec<Daemon>,
-    /// Endpoints: the one in the client's zone first.
+    /// The S3 client settings. The endpoint in the client's zone comes first.
     pub(super) settings: Settings,
     /// The K2V endpoints in the same order. Empty if the store has none.
     pub(super) k2v: Vec<String>,

@@ -46,13 +46,13 @@ pub struct Topology {
     pub name: String,
     /// A one-line description.
     pub about: String,
-    /// Largest packet in bytes; TCP's segments follow it.
+    /// The maximum packet size in bytes, which also determines TCP's segment size.
     #[serde(default = "default_mtu")]
     pub mtu: u16,
-    /// TCP's congestion control on all hosts but the client's, which keeps the machine's.
+    /// The TCP congestion control algorithm. The client's host keeps this machine's own setting.
     #[serde(default = "default_congestion")]
     pub congestion: String,
-    /// Other settings of the hosts' network (files below /proc/sys/net) and their values; not for the client's host.
+    /// Other network sysctls and their values. They do not apply to the client's host.
     #[serde(default)]
     pub sysctl: std::collections::BTreeMap<String, String>,
     /// The replication factor.
@@ -258,7 +258,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Adds a setting of the hosts' network, as `net.ipv4.tcp_slow_start_after_idle=0`.
+    /// Adds a network sysctl for the hosts, such as `net.ipv4.tcp_slow_start_after_idle=0`.
     pub fn set(&mut self, setting: &str) -> Result<()> {
         let (name, value) =
             setting.split_once('=').context("write NAME=VALUE, such as net.ipv4.tcp_ecn=1")?;
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_names_lead_back_to_hosts() {
+    fn addresses_and_names_resolve_to_hosts() {
         let topology = Topology::parse(SMALL).unwrap();
         for host in 0..4 {
             assert_eq!(topology.host_at(Topology::address(host).octets()), Some(host));
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_added_and_congestion_control_is_one_of_them() {
+    fn set_adds_sysctls_and_overrides_congestion_control() {
         let mut topology = Topology::parse(SMALL).unwrap();
         topology.set("net.ipv4.tcp_slow_start_after_idle=0").unwrap();
         topology.set("net.ipv4.tcp_congestion_control=bbr").unwrap();
@@ -461,10 +461,10 @@ mod tests {
     fn the_presets_are_valid() {
         for topology in Topology::presets().unwrap() {
             assert!(!topology.with_role(HostRole::Gateway).is_empty(), "{}", topology.name);
-            let home = &topology.hosts[topology.client()].zone;
-            let near = |host: &usize| topology.hosts[*host].zone == *home;
+            let client_zone = &topology.hosts[topology.client()].zone;
+            let in_client_zone = |host: &usize| topology.hosts[*host].zone == *client_zone;
             let gateways = topology.with_role(HostRole::Gateway);
-            assert!(gateways.iter().any(near), "{}: the client has no gateway in its zone", topology.name);
+            assert!(gateways.iter().any(in_client_zone), "{}: the client has no gateway in its zone", topology.name);
         }
         let dsl = Topology::load("homes-dsl").unwrap();
         assert_eq!(dsl.max_offload_segments(0), 1);

@@ -68,6 +68,7 @@ pub(super) struct Plan {
     refill: Senders,
     /// The storage hosts in the gateway's zone.
     local: Vec<usize>,
+    /// The storage host that is down during an upload, then restarts and resyncs.
     returning: usize,
 }
 

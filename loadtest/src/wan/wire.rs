@@ -19,12 +19,12 @@ pub(super) fn packet_info(
     host_at: impl Fn([u8; 4]) -> Option<usize>,
 ) -> Option<PacketInfo> {
     let packet = bytes.get(VIRTIO_HEADER_LEN..)?;
-    let array = |at: usize| packet.get(at..at + 4)?.try_into().ok();
+    let address_at = |at: usize| packet.get(at..at + 4)?.try_into().ok();
     if packet.first()? >> 4 != 4 {
         return None;
     }
     let ip_header_len = usize::from(packet[0] & 15) * 4;
-    let (source, target): ([u8; 4], [u8; 4]) = (array(12)?, array(16)?);
+    let (source, target): ([u8; 4], [u8; 4]) = (address_at(12)?, address_at(16)?);
     let protocol = *packet.get(9)?;
     let mut hasher = std::hash::DefaultHasher::new();
     (source, target, protocol).hash(&mut hasher);
@@ -32,21 +32,21 @@ pub(super) fn packet_info(
         // The ports.
         packet.get(ip_header_len..ip_header_len + 4)?.hash(&mut hasher);
     }
-    let le = |at: usize| u64::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
+    let u16_at = |at: usize| u64::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
     // gso_type 0: an ordinary packet. gso_size: payload of each segment. hdr_len is only a hint.
-    let (offload, segment) = (bytes[1], le(4));
+    let (gso_type, gso_size) = (bytes[1], u16_at(4));
     let length = packet.len() as u64;
     let header_len = match protocol {
         6 => ip_header_len + usize::from(packet.get(ip_header_len + 12)? >> 4) * 4,
         _ => ip_header_len + 8,
     } as u64;
-    let segments = match offload {
+    let segments = match gso_type {
         0 => 1,
-        _ if segment == 0 => 1,
-        _ => length.saturating_sub(header_len).div_ceil(segment).max(1),
+        _ if gso_size == 0 => 1,
+        _ => length.saturating_sub(header_len).div_ceil(gso_size).max(1),
     };
-    let wire = length + (segments - 1) * header_len;
-    Some(PacketInfo { from, to: host_at(target)?, flow: hasher.finish(), bytes: wire, segments })
+    let wire_bytes = length + (segments - 1) * header_len;
+    Some(PacketInfo { from, to: host_at(target)?, flow: hasher.finish(), bytes: wire_bytes, segments })
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ impl Keys {
         Self { prefix: prefix.to_owned(), count: count.max(1) }
     }
 
-    /// How many keys there are.
     pub fn count(&self) -> u32 {
         self.count
     }
@@ -24,7 +23,7 @@ impl Keys {
         &self.prefix
     }
 
-    /// The name of one key. Some lie in folders, some need encoding.
+    /// The name of one key. Some names contain slashes, and some need URL encoding.
     pub fn name(&self, index: u32) -> String {
         let prefix = &self.prefix;
         match index % 4 {

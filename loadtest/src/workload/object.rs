@@ -39,9 +39,9 @@ fn expected_content(key: &str, head: &Head) -> Result<(Generation, Content), Err
     let Some(origin) = head.metadata.get(ORIGIN) else {
         return Ok((generation, Content::of(key, generation, head.len)));
     };
-    let (first, source) = parse_origin(origin)
+    let (source_generation, source) = parse_origin(origin)
         .ok_or_else(|| Error::WrongContent(format!("its metadata {ORIGIN} is {origin:?}")))?;
-    Ok((generation, Content::of(&source, first, head.len)))
+    Ok((generation, Content::of(&source, source_generation, head.len)))
 }
 
 fn parse_origin(text: &str) -> Option<(Generation, String)> {

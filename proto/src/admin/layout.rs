@@ -1,7 +1,7 @@
 //! JSON of the layout's endpoints: get, stage, preview, apply, show progress, and skip dead nodes.
 //!
-//! While data moves to a new layout, later layouts may be queued. GetClusterLayout shows the newest of all, since the
-//! next one is computed from it; GetClusterLayoutHistory shows which are in use.
+//! While data moves to a new layout, later layouts may be queued. GetClusterLayout shows the newest layout, even if it is queued, because
+//! the next layout is computed from it. GetClusterLayoutHistory shows which layouts are in use.
 
 use super::NodeRole;
 use hayloft_common::id::NodeId;

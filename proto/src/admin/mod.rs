@@ -1,7 +1,7 @@
-//! JSON of the admin interface, version 2: what gateways serve and `hayloft` calls.
+//! The JSON types of the admin API, version 2. Gateways serve the API, and the `hayloft` CLI calls it.
 //!
-//! Names and shapes are those that existing consoles, Terraform providers and operators already use;
-//! fields of our own are marked *extension* and may be left out by clients. Dates are RFC 3339 texts, sizes bytes.
+//! The schema is compatible with Garage's admin API, so that existing consoles, Terraform providers and operators work.
+//! Hayloft's additional fields are marked *extension*, and clients may omit them. Dates are RFC 3339 strings, and sizes are in bytes.
 //! The comments on these types are published in the OpenAPI document (see [`openapi`]).
 
 mod access;

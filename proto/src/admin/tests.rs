@@ -32,7 +32,7 @@ fn endpoints_have_names_methods_and_paths() {
 }
 
 #[test]
-fn layouts_keep_their_shape() {
+fn layouts_round_trip() {
     round_trip::<ClusterLayout>(&json!({
         "version": 1,
         "roles": [{"id": id(), "zone": "a", "tags": ["t"], "capacity": 10, "storedPartitions": 256, "usableCapacity": 9}],
@@ -106,7 +106,7 @@ fn a_preview_is_an_error_or_a_layout() {
 }
 
 #[test]
-fn status_and_health_keep_their_shape() {
+fn status_and_health_round_trip() {
     round_trip::<ClusterStatus>(&json!({
         "layoutVersion": 2,
         "nodes": [{
@@ -125,7 +125,7 @@ fn status_and_health_keep_their_shape() {
 }
 
 #[test]
-fn keys_keep_their_shape_and_hide_their_secret() {
+fn keys_round_trip_and_debug_output_omits_the_secret() {
     let json = json!({
         "accessKeyId": "GK1", "secretAccessKey": "topsecret", "name": "n", "expired": false,
         "permissions": {"createBucket": true},
@@ -145,7 +145,7 @@ fn keys_keep_their_shape_and_hide_their_secret() {
 }
 
 #[test]
-fn buckets_keep_their_shape() {
+fn buckets_round_trip() {
     round_trip::<BucketInfo>(&json!({
         "id": "cd".repeat(16), "created": "2030-01-01T00:00:00Z", "globalAliases": ["b"],
         "keys": [{

@@ -25,24 +25,24 @@ impl CallRecorder {
         peer: NodeId,
         label: impl FnOnce() -> String,
         message: &'static str,
-        took: Duration,
+        elapsed: Duration,
         error: Option<&RpcError>,
     ) {
         if let Some(metrics) = self.series.read().get(&(peer, message)) {
-            return count(metrics, took, error);
+            return count(metrics, elapsed, error);
         }
         let metrics = self.metrics.of(&self.from, &label(), message);
-        count(&metrics, took, error);
+        count(&metrics, elapsed, error);
         self.series.write().insert((peer, message), metrics);
     }
 }
 
-fn count(metrics: &CallMetrics, took: Duration, error: Option<&RpcError>) {
+fn count(metrics: &CallMetrics, elapsed: Duration, error: Option<&RpcError>) {
     metrics.requests.inc();
     match error {
         Some(RpcError::Timeout) => metrics.timeouts.inc(),
         Some(RpcError::Unreachable { .. } | RpcError::Refused(_)) => metrics.errors.inc(),
         // Any other error counts as a reply, so the call's duration is recorded.
-        None | Some(_) => metrics.duration.observe(took.as_secs_f64()),
+        None | Some(_) => metrics.duration.observe(elapsed.as_secs_f64()),
     }
 }

@@ -17,8 +17,8 @@ const SEND_LAYOUT_DEADLINE: Duration = Duration::from_secs(5);
 const SEND_LAYOUT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// Adopts `layout` if it is authentic, and is newer than the current one or renews its signature. Returns whether the current one is now
-    /// at least as new.
+    /// Adopts `layout` if it is authentic, and is either newer than the current layout or the same with a renewed signature. Returns whether the
+    /// current layout is now at least as new as `layout`.
     pub async fn learn(&self, layout: ActiveLayout) -> bool {
         let current = self.layout();
         if layout.epoch <= current.epoch {

@@ -44,7 +44,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tracing::Instrument as _;
 
-/// Receives the destination, the method and the head of a call.
+/// Receives the destination, the method and the head of a call. The head is the encoded request, without its streamed body.
 pub type CallHook = Box<dyn Fn(NodeId, u16, &[u8]) + Send + Sync>;
 
 /// The timeout of an exchange of rosters.
@@ -59,7 +59,7 @@ const SUSPECT_DURATION: Duration = Duration::from_secs(1);
 /// Round-trip times below this count as equally near.
 pub(crate) const NEAR_RTT: Duration = Duration::from_millis(3);
 
-/// The extra hedge delay of a block: a seek on a busy disk, or a megabyte on a link of 50 Mbit/s.
+/// The extra hedge delay for a block transfer. It allows for a seek on a busy disk, or for sending a megabyte at 50 Mbit/s.
 const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Persists each newly adopted layout.
@@ -223,7 +223,7 @@ impl Cluster {
         }
     }
 
-    /// Whether messages to storage nodes may name this table.
+    /// Whether no storage node is known to be too old for this table. Old gateways are ignored.
     pub fn all_support(&self, table: TableId) -> bool {
         let refusal = table.capability().and_then(|capability| self.require(capability).err());
         let is_gateway = |member: &OldMember| matches!(member, OldMember::Gateway { .. });
@@ -267,8 +267,8 @@ impl Cluster {
         Ok(self.call_at(epoch, node, request, Body::empty(), deadline).await?.0)
     }
 
-    /// Calls one node at `epoch`, which must be that of the layout by which the node was chosen and its reply is counted. With a later epoch,
-    /// the node would accept a call that is counted against outdated replica sets.
+    /// Calls one node at `epoch`, which must be the epoch of the layout that the caller uses to choose replicas and count its quorum. With a later
+    /// epoch, the node could not detect that the caller's replica sets are outdated.
     pub async fn call_at<M: Message>(
         &self,
         epoch: u64,
@@ -332,13 +332,13 @@ impl Cluster {
             Err(error) => Err(error),
         };
         if let Some(calls) = self.calls.get() {
-            let took = self.env.now().saturating_sub(began);
-            calls.record(node, || self.metric_label(node), M::NAME, took, result.as_ref().err());
+            let elapsed = self.env.now().saturating_sub(began);
+            calls.record(node, || self.metric_label(node), M::NAME, elapsed, result.as_ref().err());
         }
         result
     }
 
-    /// A large cluster counts calls by zone, because a series for each pair of members is too many.
+    /// The peer's metric label. Large clusters use its zone, because one series per pair of members would make cardinality too high.
     fn metric_label(&self, node: NodeId) -> String {
         let layout = self.layout.load();
         if layout.current.nodes.len() > self.pool.sparse().above {
@@ -359,7 +359,7 @@ impl Cluster {
         if let Some(open) = opened.and_then(|opened| opened.get(head)) {
             return Ok(message::decode(M::NAME, open)?);
         }
-        let mut is_updated = false;
+        let mut has_synced_roster = false;
         loop {
             let mut reply = message::decode(M::NAME, head)?;
             let Some(keys) = self.keys_for::<M>()? else { return Ok(reply) };
@@ -367,13 +367,13 @@ impl Cluster {
             let failed = request.open(&mut reply, &mut opener).err();
             let rejected = || opener.skipped.iter().chain(&failed);
             let is_unknown = |row: &RejectedRow| matches!(row.reason, Rejection::UnknownGeneration(_));
-            if !is_updated && rejected().any(is_unknown) {
+            if !has_synced_roster && rejected().any(is_unknown) {
                 if !Box::pin(self.update_keys(node)).await {
                     return Err(RpcError::StaleKeys {
                         reason: "the node has rows of an unknown key generation".into(),
                     });
                 }
-                is_updated = true;
+                has_synced_roster = true;
                 continue;
             }
             if let Some(opened) = opened.filter(|_| rejected().next().is_none()) {
@@ -392,7 +392,7 @@ impl Cluster {
             .is_ok()
     }
 
-    /// Exchanges rosters with a storage node. On success, that node has saved all that this member knew.
+    /// Exchanges rosters with a storage node. On success, that node has persisted all of this member's roster entries.
     pub async fn sync_roster(&self, node: NodeId) -> Result<(), RpcError> {
         let trust = self.pool.trust();
         let Some(roster) = trust.roster().filter(|roster| roster.requires_signatures()) else {
@@ -402,7 +402,7 @@ impl Cluster {
             }
             return Ok(());
         };
-        // The root key's entries go first, so that a removal never waits for the transfer of entries that it voids.
+        // Send the entries signed by the root key first, so that a machine's removal is not delayed by transferring entries that it invalidates.
         let entries = roster.encode_if(|_, entry| entry.signers() == [roster.authority().root]).into();
         let theirs = self.call_for_roster(node, &MergeRoster { entries, held: roster.entry_ids() }).await?;
         let missing = trust.exchange_entries(&theirs)?;
@@ -432,7 +432,7 @@ impl Cluster {
         self.sealer.keys(self.pool.trust(), self.planted.get().copied().unwrap_or_default())
     }
 
-    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another to wrap the keys for it.
+    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another gateway to wrap the keys for it.
     pub async fn keys_received(&self) {
         let trust = self.pool.trust();
         loop {
@@ -458,7 +458,7 @@ impl Cluster {
         nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
     }
 
-    /// As [`Cluster::order`], for reading the block with the placement hash `place`. Ties between nearby nodes are broken by a hash of the place,
+    /// As [`Cluster::order`], for reading the block with the placement hash `place`. Ties between nearby nodes are broken by rendezvous hashing,
     /// which spreads reads over all disks and keeps each block in only one page cache.
     pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {

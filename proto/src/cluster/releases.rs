@@ -113,7 +113,7 @@ impl Releases {
                 if protocol_implies_release(old.protocol, since) {
                     continue;
                 }
-                // A node on the gateway's own machine knows its name, which is better than an address.
+                // A node on the gateway's own machine sees no remote address. Prefer its host name to an address that other nodes report.
                 if let Some(address) = &old.address {
                     hosts.entry(old.id).or_insert_with(|| address.clone());
                 } else {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_nodes_that_have_a_role_and_are_known_to_be_old_block() {
+    fn only_known_old_nodes_with_a_role_block_a_capability() {
         let releases = Releases::default();
         assert!(Capability::ALL.iter().all(|capability| members_lacking(&releases, *capability).is_empty()));
         node(&releases, 1, "0.3.0");

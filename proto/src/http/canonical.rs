@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_header_that_is_missing_is_named() {
+    fn the_error_names_a_missing_signed_header() {
         let query = Query::default();
         let headers = HeaderMap::new();
         let request =

@@ -1,6 +1,6 @@
 //! The HTTP/1.1 client for other servers: plain or TLS, over `Env`'s network.
 //!
-//! [`Client::send`] uses a connection pool, and may repeat a request. [`Client::connect`] and [`Connection::send_once`] never do.
+//! [`Client::send`] uses a connection pool, and may retry a request. [`Client::connect`] and [`Connection::send_once`] neither pool nor retry.
 
 use super::body::Body;
 use super::trust::{self, ExactMatch, InvalidCertificates};
@@ -34,7 +34,7 @@ const MAX_CHUNK: usize = 64 << 10;
 /// The limits on idle connections per server and on their age. Most servers close theirs after a minute.
 const MAX_IDLE: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long a pooled connection may stay busy. It may still be sending a body that the server has refused.
+/// How long to wait for a pooled connection to become ready. It may still be sending a body that the server has refused.
 const READY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An HTTP(S) server.
@@ -111,13 +111,13 @@ pub enum ClientError {
 pub type Received = BoxStream<'static, io::Result<Bytes>>;
 
 type Sender = SendRequest<Body>;
-type Idle = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
+type IdleConnections = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
 
 /// Sends requests. Cheap to clone; clones share their connections.
 #[derive(Clone)]
 pub struct Client {
     env: Env,
-    idle: Arc<Idle>,
+    idle: Arc<IdleConnections>,
     /// `None` trusts the system's CAs.
     tls: Option<Arc<ClientConfig>>,
     trust_advice: &'static str,

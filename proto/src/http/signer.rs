@@ -25,7 +25,7 @@ pub enum Coverage<'a> {
 }
 
 /// Whether a header survives proxies unchanged, and can therefore be signed. Proxies rewrite `Accept-Encoding` and may drop `Content-Length: 0`.
-/// All other headers are signed, because stores reject some, such as `Content-MD5`, if they are not.
+/// All other headers are signed, because stores reject some, such as `Content-MD5`, when unsigned.
 fn is_end_to_end(name: &HeaderName, value: &HeaderValue) -> bool {
     name != header::ACCEPT_ENCODING && (name != header::CONTENT_LENGTH || value != "0")
 }

@@ -47,7 +47,7 @@ impl Membership {
     }
 
     /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has reported. With sparse gossip, a
-    /// storage node gets reports only from its partners, so those are the voters.
+    /// storage node gets reports only from its gossip partners, so only they and the node itself vote.
     pub fn confirmed_time_ms(&self) -> Option<u64> {
         let (env, own) = (self.cluster.env(), self.cluster.pool().local_id());
         let mut voters = self.cluster.layout().storage_nodes();

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a caller must present an outdated incarnation to count as a clone. Longer than the deadline of a gossip exchange.
-const MIN_SPAN: Duration = Duration::from_secs(10);
-/// A copy that has not called for this long has stopped.
+const MIN_OUTDATED_DURATION: Duration = Duration::from_secs(10);
+/// A clone that has not called for this long is assumed to have stopped.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
 
 struct Observation {
@@ -30,7 +30,7 @@ impl Clones {
 
     pub(super) fn running(&self, now: Duration) -> Vec<NodeId> {
         let is_running =
-            |seen: &Observation| seen.last >= seen.first + MIN_SPAN && now < seen.last + FORGET_AFTER;
+            |seen: &Observation| seen.last >= seen.first + MIN_OUTDATED_DURATION && now < seen.last + FORGET_AFTER;
         self.0.iter().filter(|(_, seen)| is_running(seen)).map(|(peer, _)| *peer).collect()
     }
 }

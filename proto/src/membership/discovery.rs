@@ -31,8 +31,8 @@ impl Membership {
         }
     }
 
-    /// Connects to a bootstrap peer. With a roster, it then watches the address for a replacement node, because nodes behind NAT can find a
-    /// machine that was recovered under the old name only by dialling it.
+    /// Connects to a bootstrap peer. With a roster, it redials the address whenever that peer is down, because a replacement node with a new ID may
+    /// appear there. The replacement cannot dial nodes behind NAT, so they must dial it.
     async fn watch_bootstrap(self: Arc<Self>, bootstrap: Peer) {
         let pool = self.cluster.pool();
         let mut node = self.find(&bootstrap).await;

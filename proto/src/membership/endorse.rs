@@ -1,6 +1,6 @@
 //! A gateway signs a committed layout that has no valid signature (`common/docs/membership.md`, "Signed layouts").
 //!
-//! Members may be configured to accept only layouts that a current gateway has signed. The layout in force lacks such a signature if it predates
+//! Members may be configured to accept only layouts that a current gateway has signed. The active layout lacks such a signature if it predates
 //! that requirement, if its signer was removed, or if an operator forced it. Before signing a layout that it has not verified, the gateway reads
 //! the storage nodes' consensus state, so that one node cannot get a forged layout signed.
 
@@ -95,7 +95,7 @@ impl Agreement {
     }
 }
 
-/// The storage nodes of the layout that are still members, or all of the roster's if no layout is known.
+/// The storage nodes of the layout that are still members, or all storage nodes in the roster if no layout is known.
 fn voters(roster: &Roster, layout: Option<&ActiveLayout>) -> Vec<NodeId> {
     let nodes = layout.map(ActiveLayout::storage_nodes);
     let members =

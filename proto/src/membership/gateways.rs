@@ -1,7 +1,7 @@
 //! The gateways that were heard from in the last hour, and their traffic.
 //!
 //! Gateways do not talk to each other. Each announces itself to the storage nodes, which keep a [`Directory`] in memory, and any
-//! gateway can read it there. Health reports use it, but no request or deletion does.
+//! gateway can read it there. Health reports use it, but request handling and garbage collection do not depend on it.
 
 use crate::message::membership::{
     AnnounceGateway, BandwidthReport, GatewayInfo, GatewayRecord, TrafficSamples,
@@ -73,7 +73,7 @@ impl Directory {
 }
 
 /// Merges samples of one gateway and keeps the newest [`MAX_SAMPLES`]. A sample is announced repeatedly while it grows, so the
-/// larger one is the later one.
+/// copy with more requests is the newer.
 pub fn merge_samples(all: &mut TrafficSamples, samples_to_add: TrafficSamples) {
     for (step, sample) in samples_to_add {
         let known = all.entry(step).or_default();

@@ -119,18 +119,18 @@ impl Journal {
 /// the two apart by their length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Identifies the replier's journal. It changes at each start.
+    /// Identifies the responder's journal. It changes at each start.
     pub(super) journal: u64,
     /// In a request, how far the caller has read that journal. In a reply, its head.
     pub(super) position: u64,
     /// The digest of the sender's own journal.
     pub(super) digest: u64,
-    /// In a request: the caller reaches the replier only through a bridge.
+    /// In a request: the caller reaches the responder only through a bridge.
     pub(super) is_bridged: bool,
 }
 
 impl Cursor {
-    /// The position that asks only for the replier's entries about itself.
+    /// The position that asks only for the responder's entries about itself.
     pub(super) const OWN_ENTRIES: u64 = u64::MAX;
     const LENGTH: usize = 25;
 

@@ -69,7 +69,7 @@ fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
 }
 
-/// A node that was sent the layout and is still behind counts as failed.
+/// Fails an acceptor that is still behind, although `call_acceptors` has already sent it the preceding layout.
 fn fail_if_behind(proposer: &mut Proposer, node: NodeId, step: Step) -> Step {
     if matches!(step, Step::SendLearn(_)) { proposer.fail(node) } else { step }
 }
@@ -295,7 +295,7 @@ impl Agreement {
         Ballot { round: promised.round.min(highest.saturating_add(MAX_ROUND_STEP)), ..promised }
     }
 
-    /// Calls all acceptors. One that lacks the layout preceding the proposal is sent that layout, and called again.
+    /// Calls all acceptors. An acceptor that lacks the layout preceding the proposal is sent that layout, and called again.
     fn call_acceptors<M: Message>(
         &self,
         proposer: &Proposer,

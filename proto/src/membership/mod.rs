@@ -63,8 +63,8 @@ pub struct Membership {
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
-    /// The nodes that an operator has told the cluster to forget. They stay in `peers` and `acks`, so that one that returns with older metadata can
-    /// still detect its rollback.
+    /// The nodes that an operator has told the cluster to forget. They stay in `peers` and `acks`, so that a node that returns with older metadata can
+    /// still detect its rollback. Each node has a counter, merged by maximum, which is odd while the node is forgotten.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
     clones: Mutex<clones::Clones>,
@@ -89,7 +89,6 @@ pub struct Membership {
     down_after: Mutex<BTreeMap<NodeId, Duration>>,
     /// The latest epoch that this member has proposed, and its highest ballot round for it.
     highest_round: Mutex<(u64, u64)>,
-    /// Asks for a round of gossip at once.
     gossip_now: Notify,
     /// Peers with an exchange in progress, and whether another is queued.
     active_exchanges: Mutex<BTreeMap<NodeId, bool>>,
@@ -322,7 +321,7 @@ impl Membership {
         values.get(values.len() / 2).copied().unwrap_or(Duration::MAX)
     }
 
-    /// The incarnation (start counter) of a later state of this storage node that peers have reported, if any. This node was then rolled back
+    /// The incarnation (start counter) that peers report for this node, if they know a newer state than its own. This node was then rolled back
     /// (restored from a copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before
     /// it serves data.
     pub fn newer_incarnation(&self) -> Option<u64> {
@@ -350,7 +349,7 @@ impl Membership {
         self.gossip_now();
     }
 
-    /// The changes waiting for an `apply`.
+    /// The layout changes that are staged but not yet applied.
     pub fn staged(&self) -> StagedChanges {
         self.staged.lock().clone()
     }
@@ -404,7 +403,7 @@ impl Membership {
         }
     }
 
-    /// A node's advertised addresses, then its configured one. This node's own are excluded, because two sites may use the same private address.
+    /// A node's advertised addresses, then its configured one. Skips addresses that this node also advertises: sites may reuse private addresses.
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
         let own = self
@@ -503,7 +502,7 @@ impl Membership {
                 self.clear_in_sync();
             }
             let pause = self.jittered(if eager { EAGER_INTERVAL } else { INTERVAL });
-            // Biased, which is safe because all three branches start a round.
+            // The biased order starves nothing, because each branch starts a round.
             tokio::select! { biased;
                 () = self.gossip_now.notified() => self.clear_in_sync(),
                 _ = epochs.changed() => {}

@@ -6,7 +6,7 @@
 use hayloft_common::id::NodeId;
 use std::collections::BTreeSet;
 
-/// Nodes tried in place of one silent neighbour. The limit keeps an isolated node from dialling the whole cluster.
+/// The maximum number of substitutes for one unresponsive neighbour. The limit keeps an isolated node from dialling the whole cluster.
 const MAX_SUBSTITUTES: usize = 4;
 
 /// The neighbours of `own` among `others`, which are sorted and do not include it. An unresponsive neighbour is kept, to detect its

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How long a run must last to count as one-way. Exceeds the time to redial a restarted peer: maximum backoff, connect and one gossip round.
 const MIN_RUN: Duration = Duration::from_secs(25);
-/// A longer pause ends a run: the peer is gone in both directions.
+/// A longer pause ends a run: the peer is unreachable in both directions.
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
 /// Which side opened the connection that an exchange used.

@@ -75,7 +75,7 @@ impl Membership {
         *self.staged_digest.lock() = staged_digest(&staged);
     }
 
-    /// [`crate::cluster::Cluster::sync_roster`] with all storage nodes that are members, at the same time.
+    /// Runs [`crate::cluster::Cluster::sync_roster`] concurrently with every storage node that is a member.
     pub async fn sync_roster_everywhere(&self) -> Vec<(NodeId, Result<(), RpcError>)> {
         let trust = self.cluster.pool().trust();
         let nodes = self.others().into_iter().map(|info| info.id).filter(|node| trust.role_of(*node).is_ok());

@@ -98,8 +98,8 @@ impl Membership {
             self.peers.lock().values().map(|info| (info.id, is_old(&info.program))).collect();
         nodes.retain(|(node, _)| !self.is_forgotten(*node));
         // After a restart the layout shows the cluster's size before gossip does.
-        let with_role = self.cluster.layout().current.nodes.len();
-        let size = with_role.max(nodes.len() + usize::from(self.local_state.is_some()));
+        let layout_size = self.cluster.layout().current.nodes.len();
+        let size = layout_size.max(nodes.len() + usize::from(self.local_state.is_some()));
         let is_large = size > self.cluster.pool().sparse().above && !nodes.is_empty();
         let is_sparse = is_large && nodes.iter().all(|(_, is_old)| !is_old);
         (nodes.into_iter().map(|(node, _)| node).collect(), is_sparse)

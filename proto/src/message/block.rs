@@ -41,8 +41,8 @@ pub struct AwaitBlock {
     pub write: Hash,
 }
 
-/// As [`WriteRows`], once `block` is durable on a write quorum. The sender knows that it is on the nodes in `stored_on`, and the receiver
-/// asks the others. `NotFound` if they do not complete the quorum; then nothing is written.
+/// As [`WriteRows`], once `block` is durable on a write quorum. The nodes in `stored_on` have acknowledged the block, and the receiver
+/// checks the other replicas. Without a quorum, the call fails with `NotFound` and writes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteAfterBlock {
     pub write: WriteRows,
@@ -67,7 +67,7 @@ pub struct PassBlock {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassBlockReply {
-    /// Whether the node relays the block. A node with a large backlog declines, which leaves that to the sender.
+    /// Whether the node relays the block. A node with a large backlog declines, and the sender must then send the other copies itself.
     pub passes: bool,
 }
 
@@ -108,7 +108,7 @@ pub struct FindBlock {
     pub block: Hash,
 }
 
-/// The envelope's location at the time of the reply. By the time it is read, it may hold another block, or nothing.
+/// The envelope's location at the time of the reply. By the time the caller reads that location, it may hold another block, or nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundBlock {
     pub file: String,
@@ -133,7 +133,7 @@ pub struct ReportBlock {
     pub block: Hash,
 }
 
-/// Asks whether the sender may rely on this node when it trims its own copies (`common/docs/shares.md`).
+/// Asks a node to confirm that it holds its shares, so that the sender can safely trim its own copies (`common/docs/shares.md`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShowShares {
     /// Each block with the digest of its live references on the sender; at most [`MAX_SHOW_SHARES`].
@@ -179,7 +179,7 @@ fn seal_after_block(request: &WriteAfterBlock, keys: &Keys) -> Result<Option<Wri
     Ok(seal_write(&request.write, keys)?.map(|write| WriteAfterBlock { write, block, stored_on }))
 }
 
-/// The calls that transfer a block. They last as long as their connection makes progress.
+/// The calls that transfer a block. Their deadline is extended while the connection makes progress.
 pub const TRANSFERS: [u16; 5] =
     [PutBlock::METHOD, PassBlock::METHOD, PutWhole::METHOD, GetBlock::METHOD, GetSlice::METHOD];
 

@@ -27,14 +27,14 @@ pub const MAX_PROMISES: usize = 1000;
 pub struct PrepareRow {
     pub row: ReadRow,
     pub ballot: Stamp,
-    /// If the stored row does not match, the replica returns it without making a promise.
+    /// The write's precondition. If the stored row does not match, the replica returns it without making a promise.
     pub wanted: Wanted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareRowReply {
     pub reply: Prepared,
-    /// The encoded row with its detail, which may be a tombstone. `None` if there is no row or the ballot was refused.
+    /// The complete encoded row, which may be a tombstone. `None` if there is no row or the ballot was refused.
     pub row: Option<serde_bytes::ByteBuf>,
     /// If there is no row: the stamp up to which tombstones may have been garbage collected.
     pub floor: Stamp,
@@ -68,10 +68,10 @@ pub enum AcceptRowReply {
 }
 
 impl AcceptRowReply {
-    pub fn new(reply: AcceptReply, marks: Watermarks) -> Self {
+    pub fn new(reply: AcceptReply, watermarks: Watermarks) -> Self {
         match reply {
-            AcceptReply::Accepted if marks.is_zero() => Self::Accepted,
-            AcceptReply::Accepted => Self::AcceptedWithFeed(marks),
+            AcceptReply::Accepted if watermarks.is_zero() => Self::Accepted,
+            AcceptReply::Accepted => Self::AcceptedWithFeed(watermarks),
             AcceptReply::Refused { above } => Self::Refused { above },
         }
     }
@@ -80,7 +80,7 @@ impl AcceptRowReply {
     pub fn split(self) -> (AcceptReply, Option<Watermarks>) {
         match self {
             Self::Accepted => (AcceptReply::Accepted, Some(Watermarks::default())),
-            Self::AcceptedWithFeed(marks) => (AcceptReply::Accepted, Some(marks)),
+            Self::AcceptedWithFeed(watermarks) => (AcceptReply::Accepted, Some(watermarks)),
             Self::Refused { above } => (AcceptReply::Refused { above }, None),
         }
     }
@@ -103,7 +103,7 @@ pub struct ReadPromises {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promises {
-    /// Stored keys, and encoded acceptors.
+    /// Pairs of a row's storage key and its encoded Paxos acceptor state.
     pub entries: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>,
     /// The key at which the next page starts, or `None` on the last page.
     pub next: Option<serde_bytes::ByteBuf>,
