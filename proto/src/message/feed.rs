@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const AWAIT_TIME: Duration = Duration::from_secs(30);
 /// A lease expires this long after its last renewal.
 pub const LEASE_TTL: Duration = Duration::from_secs(10);
-/// The largest status that comes with a lease, in bytes.
+/// The maximum size in bytes of the status that a holder attaches to its lease.
 pub const MAX_LEASE_STATUS: usize = 2 << 10;
 
 /// One index shard of a bucket. Each has its own feed.
@@ -60,7 +60,7 @@ pub struct EventPage {
     pub events: Vec<StoredEvent>,
     /// The page includes all of this node's events up to this timestamp.
     pub end: u64,
-    /// The date of the node's newest event, even if it is beyond the fence. Zero if it has none.
+    /// The timestamp of the node's newest event, even if it is beyond the fence. Zero if it has none.
     pub newest: u64,
     pub marks: Watermarks,
 }
@@ -78,9 +78,9 @@ pub struct CountEvents {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventCount {
     pub count: u64,
-    /// The date of the newest event that was not counted. `None` if all were.
+    /// The timestamp of the newest event that was not counted. `None` if all were.
     pub next: Option<u64>,
-    /// The date of the oldest event in the range, counted or not.
+    /// The timestamp of the oldest event in the range, counted or not.
     pub oldest: Option<u64>,
     pub marks: Watermarks,
 }
@@ -103,7 +103,7 @@ pub struct AwaitChange {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseAction {
-    /// Takes or renews the lease, unless another holder has it. An empty status leaves the previous one.
+    /// Takes or renews the lease, unless another holder has it. An empty status keeps the stored status.
     Take {
         status: ByteBuf,
     },

@@ -1,7 +1,7 @@
 //! The RPC messages of K2V, the key-value API: inserts, reads, listings of partition keys, and watches for long polls.
 //!
 //! Only [`crate::quorum::k2v`] (on gateways) and the storage nodes use these messages:
-//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Those of release 0.1 send [`InsertK2v`] to one replica of the items'
+//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Release 0.1 gateways send [`InsertK2v`] to one replica of the items'
 //!   partitions, which assigns the dots, commits, and replicates the merged rows to write quorums before it replies.
 //! - Reads go to read quorums, whose answers are merged: [`ReadK2vItems`], [`ReadK2vRange`].
 //! - [`ReadK2vIndex`] and [`ReadK2vTotals`] go to all nodes, because a bucket's partition keys are spread over all of them.
@@ -52,7 +52,7 @@ pub enum K2vRefusal {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InsertK2vReply {
-    /// Items that were not written, by their index. All others are.
+    /// Items that were not written, by their index. All other items were written.
     pub refused: Vec<(u32, K2vRefusal)>,
 }
 
@@ -79,7 +79,7 @@ pub struct ReadK2vRange {
     pub range: KeyRange,
     /// The maximum number of rows. The node may return fewer, with `next`.
     pub limit: u32,
-    /// The filter. Rows that it excludes are returned as hashes, because the merged row may match if another replica's differs.
+    /// The filter. Excluded rows are returned as hashes: if the replicas' copies differ, the merged row may still match the filter.
     pub want: Want,
     /// If set, the reply distinguishes the rows that this marker has seen.
     pub marker: Option<Marker>,
@@ -141,7 +141,7 @@ pub struct ReadK2vIndex {
     pub limit: u32,
 }
 
-/// A node's counters for one partition key, or for all of a bucket's in one partition. Deleted items do not count.
+/// A node's counters for one partition key, or for all of a bucket's partition keys in one partition. Deleted items do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K2vCounts {
     /// Items with at least one value.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each node that was ever forgotten, a counter that is odd while it is forgotten and even once it has returned.
+/// For each node ever forgotten (removed from the peer list), a counter that is odd while it is forgotten and even once it has returned.
 /// The higher counter wins.
 pub type Forgotten = BTreeMap<NodeId, u64>;
 
@@ -220,7 +220,7 @@ pub struct NodeReport {
     /// The node is withholding the object keys of uploads that a crash interrupted.
     #[serde(default)]
     pub has_staged_rows: bool,
-    /// The peers of which two copies are running.
+    /// Peers whose node ID is in use by two running processes.
     #[serde(default)]
     pub cloned_peers: Vec<NodeId>,
     /// Its last finished verification found unreadable versions whose loss an operator has acknowledged.
@@ -365,7 +365,7 @@ pub struct LimitedRate {
     pub limit: Option<u64>,
 }
 
-/// A gateway's requests, by wall-clock time since the epoch divided by `gateways::STEP`.
+/// A gateway's request totals per sampling interval. The key is the Unix time divided by `gateways::STEP`.
 pub type TrafficSamples = BTreeMap<u64, RequestTotals>;
 
 /// A gateway's description of itself.

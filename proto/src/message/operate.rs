@@ -48,9 +48,9 @@ impl WorkerInfo {
             (false, true) => WorkerState::Busy,
             (false, false) => WorkerState::Idle,
         };
-        let eta_secs = status.progress.zip(status.round_started).and_then(|((done, all), began)| {
+        let eta_secs = status.progress.zip(status.round_started).and_then(|((done, total), began)| {
             let spent = now.saturating_sub(began).as_secs();
-            (done > 0 && all > done).then(|| spent * (all - done) / done)
+            (done > 0 && total > done).then(|| spent * (total - done) / done)
         });
         Self {
             name: slot.name.into(),

@@ -13,11 +13,11 @@ pub const FULL_DISK_REMEDY: &str = "Recovery points hold deleted data: an operat
 /// A state of a node that it keeps for `hayloft extract --as-of`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryPoint {
-    /// Random, so that an order to release a point cannot be replayed for another.
+    /// Random, so that a signed request to release a point cannot be replayed for another point.
     pub id: u64,
-    /// By the node's wall clock.
+    /// When the point was taken, by the node's wall clock.
     pub taken_ms: u64,
-    /// False for an extra point.
+    /// False for a point taken outside the daily schedule.
     pub is_daily: bool,
     /// The point's age for expiry, in node uptime. A point starts to age when the next daily point is taken, and this is `None` until then.
     pub aged_ms: Option<u64>,
@@ -102,7 +102,7 @@ pub struct ReadRecovery {}
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnablePoints {}
 
-/// Takes an extra point.
+/// Takes a recovery point now, outside the daily schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePoint {}
 

@@ -62,7 +62,7 @@ pub struct SyncRows {
     pub leaves: Vec<u16>,
     /// The first 8 bytes (little-endian) of the hashes of the caller's rows in those leaves and that range. At most [`MAX_HAVE`].
     pub have: Vec<u64>,
-    /// Stored keys from this one on (`None`: from the first), up to `to` (excluded; `None`: to the last).
+    /// The range of stored keys is `from..to`. `None` means unbounded.
     pub from: Option<ByteBuf>,
     pub to: Option<ByteBuf>,
 }
@@ -132,7 +132,7 @@ impl DiskPosition {
     }
 }
 
-/// Makes the node prefetch the next batch of its disks into memory, for a caller that is about to fetch many blocks.
+/// Makes the node prefetch the next batch of blocks from its disks into memory, for a caller that is about to fetch many blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAhead {
     pub from: DiskPosition,
@@ -203,7 +203,7 @@ pub struct AreQueuedReply {
     pub queued: Vec<bool>,
 }
 
-/// Rows of one partition key without their details. At most [`MAX_READ_HEADS`].
+/// Reads rows of one partition key without their details (the large fields that listings omit). At most [`MAX_READ_HEADS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadHeads {
     pub table: TableId,

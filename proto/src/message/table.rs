@@ -150,8 +150,8 @@ pub struct ListKeys {
     pub from: Vec<u8>,
     /// The maximum number of entries.
     pub limit: u32,
-    /// Also return each tombstone under a common prefix that precedes its first live row (all, if it has none). They explain why a prefix is
-    /// absent.
+    /// Also return the tombstones that precede the first live row of each common prefix, or all its tombstones if it has no live row.
+    /// They show the caller why this node omits a prefix.
     #[serde(default)]
     pub tombstones: bool,
     /// As [`ReadRange::omit`].

@@ -22,14 +22,14 @@ const LAG_FACTOR: u32 = 4;
 /// No node counts as lagging sooner than this. Callers check at this interval.
 pub(crate) const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The round trip for `block`, without queues; zero while it is unknown. `None` if nearby nodes of this zone are enough.
+/// The round-trip time of a transfer of `block`, excluding queueing delay; zero if unknown. `None` if it needs only nearby nodes in this zone.
 pub fn round_trip(cluster: &Cluster, block: &Hash, direction: Direction) -> Option<Duration> {
     round_trip_to(cluster, &placement_hash_of_block(block), direction)
 }
 
-fn round_trip_to(cluster: &Cluster, place: &Hash, direction: Direction) -> Option<Duration> {
+fn round_trip_to(cluster: &Cluster, placement_hash: &Hash, direction: Direction) -> Option<Duration> {
     let layout = cluster.layout();
-    let partition = layout.partition_of(place);
+    let partition = layout.partition_of(placement_hash);
     match direction {
         Direction::Download => {
             // The nearest node may have only a fragment, or nothing.
@@ -59,14 +59,14 @@ fn quorum_rtt(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Dura
     round_trips.pop()?
 }
 
-/// Waits for space in the link's window, if the block at `place` crosses the link.
+/// Waits for space in the link's window, if the block with this `placement_hash` crosses the link.
 pub async fn admit<'a>(
     cluster: &'a Cluster,
-    place: &Hash,
+    placement_hash: &Hash,
     direction: Direction,
     bytes: usize,
 ) -> Option<InFlight<'a>> {
-    let round_trip = round_trip_to(cluster, place, direction)?;
+    let round_trip = round_trip_to(cluster, placement_hash, direction)?;
     Some(cluster.pool().flow().window(direction).admit(bytes, round_trip).await)
 }
 

@@ -151,9 +151,9 @@ impl<R> Attempt<R> {
         self.is_obsolete
     }
 
-    /// The replica sets that must each provide a quorum for a write to `place`.
-    pub(super) fn write_sets<E>(&self, place: &Hash) -> Result<Vec<Vec<NodeId>>, QuorumError<E>> {
-        self.layout.write_sets(self.layout.partition_of(place)).map_err(|_| QuorumError::NoLayout)
+    /// The replica sets that must each provide a quorum for a write with this `placement_hash`.
+    pub(super) fn write_sets<E>(&self, placement_hash: &Hash) -> Result<Vec<Vec<NodeId>>, QuorumError<E>> {
+        self.layout.write_sets(self.layout.partition_of(placement_hash)).map_err(|_| QuorumError::NoLayout)
     }
 
     /// Counts replies towards a write quorum of each of `sets`.
@@ -255,7 +255,7 @@ impl<R> Attempt<R> {
         self.errors.push((node, error));
     }
 
-    /// Asks for a retry if no call has failed, because the replies themselves said that their nodes are not ready.
+    /// Marks the attempt as retryable, unless a call has failed. Used when successful replies report that their nodes are not ready.
     pub(super) fn retry_unless_failed(&mut self) {
         self.has_unready_node |= self.errors.is_empty();
     }

@@ -44,7 +44,7 @@ impl Receipt {
     }
 
     /// Whether the write needs an event. It does unless the whole quorum agrees that the feed is closed, because only then does every
-    /// reader learn of that too.
+    /// reader also see the feed as closed.
     pub fn is_open(&self) -> bool {
         self.marks.is_open() || self.lowest_generation.is_some_and(|lowest| lowest != self.marks.generation)
     }
@@ -83,12 +83,12 @@ fn is_unanimous(pages: &[(NodeId, EventPage)]) -> bool {
 
 /// Sends `read` to every write set, as a write is sent. If the replies of the quorum differ, the other nodes get a short time to answer too.
 pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pages, QuorumError> {
-    let (place, read) = (placement_hash_of(&read.shard.partition_key()), Arc::new(read));
-    // No retry window is needed, because a late retry only raises the fence to the same timestamp again.
+    let (placement_hash, read) = (placement_hash_of(&read.shard.partition_key()), Arc::new(read));
+    // Retries need no time limit, because a late retry only raises the fence to the same timestamp again.
     let mut driver = Driver::for_read(cluster);
     loop {
         let mut attempt = driver.attempt();
-        let mut sets = attempt.write_sets(&place)?;
+        let mut sets = attempt.write_sets(&placement_hash)?;
         if cluster.has_bug(PlantedBug::FenceOldSetOnly) {
             sets = vec![replicas(cluster, read.shard)?];
         }

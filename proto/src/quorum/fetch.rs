@@ -54,28 +54,28 @@ impl From<usize> for Length {
     }
 }
 
-/// Calls the other replicas of `place` until `check` accepts a reply. `check` receives the reply and its whole body (at most `max_body`
+/// Calls the other replicas for `placement_hash` until `check` accepts a reply. `check` receives the reply and its whole body (at most `max_body`
 /// bytes).
 pub async fn any<M: Message, T>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: M,
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
-    gather(cluster, (place, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
+    gather(cluster, (placement_hash, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
 }
 
-/// Fetches a block from the other replicas. `open` checks its envelope. `own` is a fragment that the
+/// Fetches a block from the other replicas. `open` checks its envelope. `local_fragment` is a fragment that the
 /// caller already has.
 pub async fn block<T, E: Display>(
     cluster: &Arc<Cluster>,
     block: Hash,
     length: impl Into<Length>,
-    own: Option<Bytes>,
+    local_fragment: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
 ) -> Result<ValidReply<T>, QuorumError> {
-    block_with_fallback(cluster, (block, &[]), length, own, open).await
+    block_with_fallback(cluster, (block, &[]), length, local_fragment, open).await
 }
 
 /// As [`block()`], and finally asks the nodes in `fallback`, which are not replicas.
@@ -83,10 +83,10 @@ pub async fn block_with_fallback<T, E: Display>(
     cluster: &Arc<Cluster>,
     (block, fallback): (Hash, &[NodeId]),
     length: impl Into<Length>,
-    own: Option<Bytes>,
+    local_fragment: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
 ) -> Result<ValidReply<T>, QuorumError> {
-    let mut fragments: Vec<Bytes> = own.into_iter().collect();
+    let mut fragments: Vec<Bytes> = local_fragment.into_iter().collect();
     let check = |(): &(), body: Bytes| {
         if fragment::index_of(&body).is_none() {
             return open(body).map(Some).map_err(corrupt);
@@ -112,19 +112,19 @@ fn corrupt(error: impl Display) -> RpcError {
 /// Calls replicas until `check` returns a value. It returns `None` for a valid reply that is insufficient on its own.
 async fn gather<M: Message, T>(
     cluster: &Arc<Cluster>,
-    (place, fallback): (Hash, &[NodeId]),
+    (placement_hash, fallback): (Hash, &[NodeId]),
     message: M,
     length: Length,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
     let (message, began, mut received) = (Arc::new(message), Instant::now(), 0);
-    let in_flight = distance::admit(cluster, &place, Download, length.expected).await;
+    let in_flight = distance::admit(cluster, &placement_hash, Download, length.expected).await;
     let mut check = |reply: &M::Reply, body: Bytes| {
         received += body.len();
         check(reply, body)
     };
     let found = loop {
-        match call_replicas(cluster, (place, fallback), &message, length, &mut check).await {
+        match call_replicas(cluster, (placement_hash, fallback), &message, length, &mut check).await {
             Err(error) if has_reconnected(cluster, &error, began).await => {}
             found => break found?,
         }
@@ -137,7 +137,7 @@ async fn gather<M: Message, T>(
 
 async fn call_replicas<M: Message, T>(
     cluster: &Arc<Cluster>,
-    (place, fallback): (Hash, &[NodeId]),
+    (placement_hash, fallback): (Hash, &[NodeId]),
     message: &Arc<M>,
     length: Length,
     check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
@@ -146,13 +146,13 @@ async fn call_replicas<M: Message, T>(
     loop {
         let mut attempt = driver.attempt();
         let layout = attempt.layout().clone();
-        let mut untried = candidates(cluster, &layout, place).ok_or(QuorumError::NoLayout)?;
+        let mut untried = candidates(cluster, &layout, placement_hash).ok_or(QuorumError::NoLayout)?;
         untried.splice(..0, fallback.iter().copied());
         untried.retain(|node| *node != cluster.pool().local_id());
         let (mut pending_calls, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
         while !attempt.is_obsolete() {
             if (std::mem::take(&mut needs_another) || pending_calls.is_empty())
-                && let Some(node) = take_best(cluster, &layout, &place, &mut untried, length.expected)
+                && let Some(node) = take_best(cluster, &layout, &placement_hash, &mut untried, length.expected)
             {
                 let request = PendingCall { node, at: Instant::now(), head_received: Arc::default() };
                 let call = calls::unicast(cluster, layout.epoch, node, message, None);
@@ -173,16 +173,16 @@ async fn call_replicas<M: Message, T>(
                 Ok(Ok(Some(value))) => return Ok(ValidReply { value, bad }),
                 Ok(Ok(None)) => {
                     attempt.reject(node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT));
-                    order_by_hash(cluster, &place, &mut untried);
+                    order_by_hash(cluster, &placement_hash, &mut untried);
                     // Call another node unless one has begun to reply, so that the second fragment does not depend on a slow node alone.
                     needs_another =
                         pending_calls.iter().all(|request| request.head_received.last().is_none());
                 }
                 Ok(Err(invalid)) => {
-                    bad.extend(needs_repair(&layout, &place, node, &invalid).then_some(node));
+                    bad.extend(needs_repair(&layout, &placement_hash, node, &invalid).then_some(node));
                     attempt.reject(node, invalid);
                 }
-                Err(error) => bad.extend(needs_repair(&layout, &place, node, error).then_some(node)),
+                Err(error) => bad.extend(needs_repair(&layout, &placement_hash, node, error).then_some(node)),
             }
         }
         driver.retry(attempt, 1).await?;
@@ -193,14 +193,14 @@ async fn call_replicas<M: Message, T>(
 fn take_best(
     cluster: &Cluster,
     layout: &ActiveLayout,
-    place: &Hash,
+    placement_hash: &Hash,
     untried: &mut Vec<NodeId>,
     bytes: usize,
 ) -> Option<NodeId> {
     let cost = |node: &NodeId, choices: &[NodeId]| distance::cost(cluster, *node, choices, Download, bytes);
     if cost(untried.last()?, untried) != Cost::default() {
         let choices = untried.clone();
-        let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
+        let readers = layout.read_set(layout.partition_of(placement_hash)).unwrap_or_default();
         untried.sort_by_cached_key(|node| {
             let may_lack_block = !readers.contains(node) || layout.read_layout().is_witness(*node);
             std::cmp::Reverse((may_lack_block, cluster.preference(*node).down, cost(node, &choices)))
@@ -210,8 +210,8 @@ fn take_best(
 }
 
 /// Whether `error` shows that `node` has a bad copy, or lacks one that it should have.
-fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcError) -> bool {
-    let may_lack = layout.minimum_share(node, layout.partition_of(place)) == Share::Nothing
+fn needs_repair(layout: &ActiveLayout, placement_hash: &Hash, node: NodeId, error: &RpcError) -> bool {
+    let may_lack = layout.minimum_share(node, layout.partition_of(placement_hash)) == Share::Nothing
         && matches!(error, RpcError::Remote { code: RemoteCode::NotFound, .. });
     error.is_bad_copy() && !may_lack
 }
@@ -263,8 +263,8 @@ async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others:
 }
 
 /// Orders the nodes that are up by a per-block hash instead of by distance, best last, so that a download uses all their uplinks.
-fn order_by_hash(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
-    nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, place.0].concat())));
+fn order_by_hash(cluster: &Cluster, placement_hash: &Hash, nodes: &mut [NodeId]) {
+    nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, placement_hash.0].concat())));
 }
 
 /// Awaits a call and then its reply's whole body, and counts it in the node's backlog meanwhile.
@@ -292,29 +292,29 @@ fn with_body<R: Send + 'static>(
     })
 }
 
-/// The node that is asked first for the block at `place`.
-pub fn preferred_node(cluster: &Cluster, place: Hash) -> Option<NodeId> {
-    candidates(cluster, &cluster.layout(), place)?.pop()
+/// The node that is asked first for the block with this `placement_hash`.
+pub fn preferred_node(cluster: &Cluster, placement_hash: Hash) -> Option<NodeId> {
+    candidates(cluster, &cluster.layout(), placement_hash)?.pop()
 }
 
 /// As [`preferred_node`], on a storage node that repairs its own copy.
-pub fn preferred_peer(cluster: &Cluster, place: Hash) -> Option<NodeId> {
-    candidates(cluster, &cluster.layout(), place)?
+pub fn preferred_peer(cluster: &Cluster, placement_hash: Hash) -> Option<NodeId> {
+    candidates(cluster, &cluster.layout(), placement_hash)?
         .into_iter()
         .rfind(|node| *node != cluster.pool().local_id())
 }
 
 /// The nodes that may hold a copy, best last: the read set, then the nodes that a layout change adds, then a witness. `None` while
 /// there is no layout.
-fn candidates(cluster: &Cluster, layout: &ActiveLayout, place: Hash) -> Option<Vec<NodeId>> {
-    let partition = layout.partition_of(&place);
+fn candidates(cluster: &Cluster, layout: &ActiveLayout, placement_hash: Hash) -> Option<Vec<NodeId>> {
+    let partition = layout.partition_of(&placement_hash);
     let mut nodes = layout.read_set(partition).ok()?;
-    cluster.order_for(&place, &mut nodes);
+    cluster.order_for(&placement_hash, &mut nodes);
     let others = layout.write_sets(partition).ok()?.into_iter().flatten();
     let mut added_nodes: Vec<NodeId> = others.filter(|node| !nodes.contains(node)).collect();
     added_nodes.sort();
     added_nodes.dedup();
-    cluster.order_for(&place, &mut added_nodes);
+    cluster.order_for(&placement_hash, &mut added_nodes);
     nodes.extend(added_nodes);
     nodes.sort_by_key(|node| layout.read_layout().is_witness(*node));
     nodes.reverse();

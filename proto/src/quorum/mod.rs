@@ -2,7 +2,7 @@
 //!
 //! `driver` handles layout epochs, retries and stragglers for all of them. Each operation only chooses its calls and counts the replies.
 //!
-//! A `place` is a placement hash: it is derived from a partition key or a block's hash, and selects the partition and so the replicas.
+//! A placement hash (`place` for short) is derived from a partition key or a block's hash, and selects the partition and so the replicas.
 
 mod calls;
 pub mod cas;

@@ -82,18 +82,18 @@ fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
     nodes.iter().copied().filter(is_unreachable).collect()
 }
 
-/// The replies of the reachable replicas of `place`: at least one, and at most a read quorum.
+/// The replies of the reachable replicas for `placement_hash`: at least one, and at most a read quorum.
 ///
 /// If a node answers `message` with `NotReady`, the `stale` request is sent as a fallback. Release 0.3 does not support the fallback.
 pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
     cluster: &Cluster,
-    place: Hash,
+    placement_hash: Hash,
     message: &M,
     stale: &S,
 ) -> Result<Vec<M::Reply>, QuorumError> {
     for _ in 0..ATTEMPTS {
         let layout = cluster.layout();
-        let nodes = layout.read_set(layout.partition_of(&place)).map_err(|_| QuorumError::NoLayout)?;
+        let nodes = layout.read_set(layout.partition_of(&placement_hash)).map_err(|_| QuorumError::NoLayout)?;
         let (unreachable, wanted) = (unreachable(cluster, &nodes), cluster.read_quorum(nodes.len()));
         let reachable = nodes.into_iter().filter(|node| !unreachable.contains(node));
         let mut calls: FuturesUnordered<_> =

@@ -16,16 +16,16 @@ use std::sync::Arc;
 /// The replies of a read quorum.
 pub async fn read<M: Message>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: M,
 ) -> Result<Vec<(NodeId, M::Reply)>, QuorumError> {
-    read_early(cluster, place, message).quorum().await
+    read_early(cluster, placement_hash, message).quorum().await
 }
 
 /// Starts a quorum read whose first reply can be used before the quorum is reached.
-pub fn read_early<M: Message>(cluster: &Arc<Cluster>, place: Hash, message: M) -> EarlyRead<M> {
+pub fn read_early<M: Message>(cluster: &Arc<Cluster>, placement_hash: Hash, message: M) -> EarlyRead<M> {
     let request =
-        Request { cluster: cluster.clone(), place, message: Arc::new(message), substitute: |_| None };
+        Request { cluster: cluster.clone(), placement_hash, message: Arc::new(message), substitute: |_| None };
     EarlyRead { request, driver: Driver::for_read(cluster), round: None }
 }
 
@@ -38,7 +38,7 @@ pub struct EarlyRead<M: Message> {
 
 struct Request<M: Message> {
     cluster: Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: Arc<M>,
     /// Maps an error to a reply, if it should count as one.
     substitute: fn(&RpcError) -> Option<M::Reply>,
@@ -48,7 +48,7 @@ struct Request<M: Message> {
 struct Round<R> {
     attempt: Attempt<R>,
     /// The nodes not yet called, nearest last.
-    spare: Vec<NodeId>,
+    untried: Vec<NodeId>,
     tracker: Tracker,
     replies: Vec<(NodeId, R)>,
     opened: Arc<OpenedReply>,
@@ -101,20 +101,20 @@ impl<M: Message> EarlyRead<M> {
 impl<M: Message> Request<M> {
     fn begin(&self, attempt: Attempt<M::Reply>) -> Result<Round<M::Reply>, QuorumError> {
         let layout = attempt.layout();
-        let mut spare =
-            layout.read_set(layout.partition_of(&self.place)).map_err(|_| QuorumError::NoLayout)?;
-        let tracker = Tracker::new(std::slice::from_ref(&spare), |size| self.cluster.read_quorum(size));
-        self.cluster.order(&mut spare);
-        spare.reverse();
-        let mut round = Round { attempt, spare, tracker, replies: Vec::new(), opened: Arc::default() };
+        let mut untried =
+            layout.read_set(layout.partition_of(&self.placement_hash)).map_err(|_| QuorumError::NoLayout)?;
+        let tracker = Tracker::new(std::slice::from_ref(&untried), |size| self.cluster.read_quorum(size));
+        self.cluster.order(&mut untried);
+        untried.reverse();
+        let mut round = Round { attempt, untried, tracker, replies: Vec::new(), opened: Arc::default() };
         for _ in 0..round.tracker.wanted() {
-            self.call_spare(&mut round);
+            self.call_next_node(&mut round);
         }
         Ok(round)
     }
 
-    fn call_spare(&self, round: &mut Round<M::Reply>) {
-        let Some(node) = round.spare.pop() else { return };
+    fn call_next_node(&self, round: &mut Round<M::Reply>) {
+        let Some(node) = round.untried.pop() else { return };
         let (epoch, substitute) = (round.attempt.layout().epoch, self.substitute);
         let call = calls::unicast(&self.cluster, epoch, node, &self.message, Some(round.opened.clone()));
         let call = async move {
@@ -125,7 +125,7 @@ impl<M: Message> Request<M> {
 
     /// Counts the next result, or sends a hedged request if the hedge delay passes first.
     async fn advance(&self, round: &mut Round<M::Reply>) {
-        let wait = if round.spare.is_empty() {
+        let wait = if round.untried.is_empty() {
             Wait::UntilDeadline
         } else {
             Wait::For(round.attempt.hedge_delay(M::CLASS))
@@ -139,6 +139,6 @@ impl<M: Message> Request<M> {
             Some((node, Err(_))) => _ = round.tracker.fail(node),
             None => round.attempt.pending().for_each(|node| self.cluster.suspect(node)),
         }
-        self.call_spare(round);
+        self.call_next_node(round);
     }
 }

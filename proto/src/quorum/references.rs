@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the last node is waited for after a quorum has answered. Without its answer, coded blocks are downloaded and uploaded again.
+/// How long to wait for the last node after a quorum has answered. Without its answer, erasure-coded blocks are downloaded and uploaded again.
 const LAST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why references are written.
@@ -40,39 +40,39 @@ type Holdings = BTreeMap<NodeId, BTreeMap<Hash, Share>>;
 /// Writes references of one partition. Returns the blocks that must be put again before anything relies on the references.
 pub async fn write(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     references: Vec<RowBytes>,
     purpose: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
     let message = ReferBlocks { references };
     let has_shares = || {
         let layout = cluster.layout();
-        layout.has_shares(layout.partition_of(&place))
+        layout.has_shares(layout.partition_of(&placement_hash))
     };
     let RefPurpose::New(class) = purpose else {
-        return write_to_quorum(cluster, place, message, purpose).await;
+        return write_to_quorum(cluster, placement_hash, message, purpose).await;
     };
     if cluster.has_bug(PlantedBug::ReferOnQuorum) {
-        return write_to_quorum(cluster, place, message, RefPurpose::Renewal).await;
+        return write_to_quorum(cluster, placement_hash, message, RefPurpose::Renewal).await;
     }
     if !has_shares() {
-        let missing = write_to_quorum(cluster, place, message.clone(), purpose).await?;
+        let missing = write_to_quorum(cluster, placement_hash, message.clone(), purpose).await?;
         // Check again, because the write may have been retried under a newer layout that has shares.
         if !has_shares() {
             return Ok(missing);
         }
     }
-    write_with_shares(cluster, place, message, class).await
+    write_with_shares(cluster, placement_hash, message, class).await
 }
 
 /// Writes the references to a quorum, and returns the blocks that none of its nodes holds. For a renewal, holding a fragment is enough.
 async fn write_to_quorum(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: ReferBlocks,
     purpose: RefPurpose,
 ) -> Result<Vec<Hash>, QuorumError> {
-    let replies = writes::write(cluster, place, message, Bytes::new(), |_| Verdict::Accept).await;
+    let replies = writes::write(cluster, placement_hash, message, Bytes::new(), |_| Verdict::Accept).await;
     let lacking = |reply: ReferBlocksReply| -> Vec<Hash> {
         let fragments = reply.fragments.into_iter().filter(|_| purpose != RefPurpose::Renewal);
         reply.missing.into_iter().chain(fragments.map(|(block, _)| block)).collect()
@@ -87,18 +87,18 @@ async fn write_to_quorum(
 
 async fn write_with_shares(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: ReferBlocks,
     class: StorageClass,
 ) -> Result<Vec<Hash>, QuorumError> {
     let (message, mut driver) = (Arc::new(message), Driver::for_write(cluster));
     loop {
         let mut attempt = driver.attempt();
-        let mut tracker = attempt.write_tracker(&attempt.write_sets(&place)?);
+        let mut tracker = attempt.write_tracker(&attempt.write_sets(&placement_hash)?);
         attempt.call_all(tracker.nodes(), &message, &Bytes::new());
         let (layout, mut holdings) = (attempt.layout().clone(), Holdings::new());
         let at_risk = |holdings: &Holdings| {
-            at_risk(&layout, layout.partition_of(&place), class, holdings, |size| cluster.write_quorum(size))
+            at_risk(&layout, layout.partition_of(&placement_hash), class, holdings, |size| cluster.write_quorum(size))
         };
         loop {
             let wait = match tracker.state() {

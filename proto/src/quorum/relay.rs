@@ -7,7 +7,7 @@
 //! The block first waits for space in the uplink's flow control window, and then goes through the site with the shortest queue, which spreads
 //! relaying over the uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
 //!
-//! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
+//! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. If that yields no quorum, or
 //! while the layout changes, the write falls back to [`write_block`]. A node that has stalled is chosen last for a while, because the round-trip
 //! time of an idle link does not show that it is slow.
 //!
@@ -78,7 +78,7 @@ struct Plan {
 /// A call that stores a block. Resolves to true if the node will also relay it.
 type BlockCall = Call<bool>;
 
-/// A block's space in the link's window, if it needs any.
+/// A block's reservation in the uplink's flow control window, if the block crosses the uplink.
 pub struct Admission<'a> {
     began: Instant,
     in_flight: Option<InFlight<'a>>,
@@ -133,8 +133,8 @@ impl Relay {
         let bytes = envelope.len();
         self.in_progress.fetch_add(bytes, Ordering::Relaxed);
         let _counted = InProgress(&self.in_progress, bytes);
-        let place = placement_hash_of_block(&put.block);
-        let put = PutBlock { reader: fetch::preferred_node(&self.cluster, place), ..put };
+        let placement_hash = placement_hash_of_block(&put.block);
+        let put = PutBlock { reader: fetch::preferred_node(&self.cluster, placement_hash), ..put };
         loop {
             if let Some(plan) = self.plan(&put, bytes)
                 && self.execute(plan, &put, &envelope).await
@@ -142,7 +142,7 @@ impl Relay {
                 break;
             }
             let (message, body) = (put.clone(), envelope.clone());
-            match write_block(&self.cluster, place, message, body, &self.stragglers, &put.reference).await {
+            match write_block(&self.cluster, placement_hash, message, body, &self.stragglers, &put.reference).await {
                 Ok(()) => break,
                 Err(error) if has_reconnected(&self.cluster, &error, admission.began).await => {}
                 Err(error) => return Err(error),
@@ -203,9 +203,9 @@ impl Relay {
             return None;
         }
         // Skip nodes whose relayed copy would go back to their own bridge, or cross this site's link again.
-        let relayer_index = preferences.iter().zip(&direct).position(|(s, node)| {
-            s.is_other_zone
-                && (always || is_slow_link || s.round_trip >= NEAR_RTT)
+        let relayer_index = preferences.iter().zip(&direct).position(|(preference, node)| {
+            preference.is_other_zone
+                && (always || is_slow_link || preference.round_trip >= NEAR_RTT)
                 && !is_detour(&self.cluster, *node, set)
                 && self.cluster.pool().bridge_to(*node).is_none_or(|bridge| flow.is_remote(bridge))
         })?;
@@ -234,7 +234,7 @@ impl Relay {
         let Plan { epoch, direct, relayer, mut others } = plan;
         let began = Instant::now();
         let send = |node: NodeId| self.send(epoch, node, put.clone(), envelope.clone());
-        let first = |node: &NodeId| {
+        let initial_call = |node: &NodeId| {
             if Some(*node) == relayer {
                 let request = PassBlock { put: put.clone(), others: others.clone() };
                 self.send_for_relay(epoch, *node, request, envelope.clone())
@@ -242,7 +242,7 @@ impl Relay {
                 send(*node)
             }
         };
-        let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(first).collect();
+        let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(initial_call).collect();
         let (mut acks_needed, mut is_relayed) = (direct.len(), false);
         let all = [&direct[..], &others[..]].concat();
         let mut pending = direct;
@@ -303,7 +303,7 @@ impl Relay {
         true
     }
 
-    /// Sends nodes the reference in the background. One that misses it gets it by table sync.
+    /// Sends nodes the reference in the background. A node that misses the message catches up by anti-entropy.
     fn send_reference(&self, epoch: u64, nodes: Vec<NodeId>, reference: &RowBytes) {
         let refer = Arc::new(ReferBlocks { references: vec![reference.clone()] });
         let call = calls::broadcast(&self.cluster, epoch, &refer, &Bytes::new());

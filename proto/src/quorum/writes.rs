@@ -20,7 +20,7 @@ pub enum Verdict {
     Reject,
 }
 
-/// Sends `message` (with `body`, unless empty) to every node of the write sets of `place`, and returns the replies
+/// Sends `message` (with `body`, unless empty) to every node of the write sets for `placement_hash`, and returns the replies
 /// that had arrived when a quorum of each set had accepted. The remaining calls continue in the background.
 ///
 /// If any node returns a conflict error before a quorum is reached, the whole write fails.
@@ -30,12 +30,12 @@ pub enum Verdict {
 /// Dropping the future cancels the calls in flight. Nodes that were already called may have stored the write.
 pub async fn write<M: Message>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: M,
     body: Bytes,
     evaluate: impl Fn(&M::Reply) -> Verdict,
 ) -> Result<Vec<M::Reply>, QuorumError<M::Reply>> {
-    let (replies, mut attempt) = run(Driver::for_write(cluster), place, message, body, evaluate).await?;
+    let (replies, mut attempt) = run(Driver::for_write(cluster), placement_hash, message, body, evaluate).await?;
     attempt.detach();
     Ok(replies)
 }
@@ -43,14 +43,14 @@ pub async fn write<M: Message>(
 /// As [`write()`], for a block and its `reference`. `stragglers` limits the memory held by calls that continue after the quorum.
 pub async fn write_block<M: Message<Reply = R>, R: Send + 'static>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    placement_hash: Hash,
     message: M,
     body: Bytes,
     stragglers: &Arc<Stragglers>,
     reference: &RowBytes,
 ) -> Result<(), QuorumError<R>> {
     let bytes = body.len();
-    let (_, attempt) = run(Driver::for_block(cluster), place, message, body, |_| Verdict::Accept).await?;
+    let (_, attempt) = run(Driver::for_block(cluster), placement_hash, message, body, |_| Verdict::Accept).await?;
     attempt.detach_within(stragglers, bytes, Some(reference));
     Ok(())
 }
@@ -58,7 +58,7 @@ pub async fn write_block<M: Message<Reply = R>, R: Send + 'static>(
 /// Returns the accepted replies, and the attempt that got them.
 async fn run<M: Message>(
     mut driver: Driver,
-    place: Hash,
+    placement_hash: Hash,
     message: M,
     body: Bytes,
     evaluate: impl Fn(&M::Reply) -> Verdict,
@@ -66,7 +66,7 @@ async fn run<M: Message>(
     let message = Arc::new(message);
     loop {
         let mut attempt = driver.attempt();
-        let mut tracker = attempt.write_tracker(&attempt.write_sets(&place)?);
+        let mut tracker = attempt.write_tracker(&attempt.write_sets(&placement_hash)?);
         attempt.call_all(tracker.nodes(), &message, &body);
         let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
         while tracker.state() == QuorumState::Pending

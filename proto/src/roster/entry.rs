@@ -72,7 +72,7 @@ pub struct Invitation {
     /// The public half of the token's key.
     pub key: NodeId,
     pub grant: Grant,
-    /// The one node that may confirm the admission. It confirms only the first, which makes the token single-use.
+    /// The one node that may confirm the admission. It admits only the first machine, which makes the token single-use.
     pub registrar: NodeId,
     /// The registrar checks the expiry. For a gateway, so does the gateway that confirms it.
     pub expires_ms: u64,

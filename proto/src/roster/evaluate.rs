@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
-    /// The entries that have authority.
+    /// The entries whose signers were authorized to make them.
     pub(super) entries: BTreeMap<Hash, Entry>,
     /// Includes removed members.
     pub(super) members: BTreeMap<NodeId, RosterMember>,

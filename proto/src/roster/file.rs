@@ -94,21 +94,21 @@ pub trait RosterStore: Send + Sync + 'static {
 pub struct RosterFile {
     env: Env,
     path: PathBuf,
-    started: AtomicU64,
-    /// The number of the last save that reached the file.
+    saves_started: AtomicU64,
+    /// The sequence number of the last save that reached the file.
     written: Arc<Mutex<u64>>,
 }
 
 impl RosterFile {
     pub fn new(env: Env, path: PathBuf) -> Arc<Self> {
-        Arc::new(Self { env, path, started: AtomicU64::new(0), written: Arc::default() })
+        Arc::new(Self { env, path, saves_started: AtomicU64::new(0), written: Arc::default() })
     }
 }
 
 #[async_trait]
 impl RosterStore for RosterFile {
     async fn save(&self, saved: SavedRoster) -> Result<(), RosterFileError> {
-        let number = self.started.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = self.saves_started.fetch_add(1, Ordering::Relaxed) + 1;
         let (path, written) = (self.path.clone(), self.written.clone());
         let write = self.env.run_blocking(move || {
             let mut written = written.lock();

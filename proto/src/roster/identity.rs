@@ -69,12 +69,12 @@ impl Identity {
 
     /// Reads the key file, refusing one that others may read. Blocks on file I/O.
     pub fn load(path: &Path) -> Result<Self, IdentityError> {
-        let file = |source| IdentityError::File { path: path.to_owned(), source };
-        let mode = fs::metadata(path).map_err(file)?.permissions().mode() & 0o777;
+        let file_error = |source| IdentityError::File { path: path.to_owned(), source };
+        let mode = fs::metadata(path).map_err(file_error)?.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(IdentityError::Exposed { path: path.to_owned(), mode });
         }
-        Self::from_pem(&fs::read_to_string(path).map_err(file)?)
+        Self::from_pem(&fs::read_to_string(path).map_err(file_error)?)
     }
 
     /// Writes or replaces the key file (mode 0600), atomically even across a power loss. Blocks on file I/O.
@@ -100,7 +100,7 @@ impl Identity {
         self.id
     }
 
-    /// The same key, for the roster.
+    /// The node's key as a signer of roster entries.
     pub fn signing_key(&self) -> SigningKey {
         self.signing_key.clone()
     }

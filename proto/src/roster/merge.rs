@@ -26,7 +26,7 @@ pub(super) struct Merged {
     pub(super) is_over_quota: bool,
 }
 
-/// Evaluates `entries`, which are those of `held` and the new ones.
+/// Evaluates `entries`, the union of the current roster (`held`) and the newly received entries.
 pub(super) fn merge(root: NodeId, held: &Evaluation, mut entries: BTreeMap<Hash, Entry>) -> Merged {
     for id in rejected_admissions(root, held, &Parsed::all(&entries)) {
         entries.remove(&id);

@@ -1,7 +1,7 @@
 //! The roster: which keys are members of the cluster, and in which role (`common/docs/membership.md`).
 //!
-//! A roster is a set of signed entries. Two rosters merge by union, after which entries without authority are dropped, so it
-//! spreads by gossip and needs no consensus. Everything here is pure.
+//! A roster is a set of signed entries. Two rosters merge by union, after which unauthorized entries are dropped, so a roster
+//! spreads by gossip and needs no consensus. This module does no I/O itself.
 
 mod confirmation;
 mod encryption;
@@ -326,13 +326,13 @@ impl Roster {
         self.state.encryption.ring_for(gateway)
     }
 
-    /// The statement that ends an unfinished conversion or rotation. Rows that were not re-encrypted under the newest key become unreadable.
+    /// The statement that ends an initial encryption or a key rotation. Rows not re-encrypted under the newest key become unreadable.
     pub fn retirement(&self) -> Option<Statement> {
         let check = self.state.encryption.check.filter(|_| self.key_state().is_changing())?;
         Some(Statement::RetireKeys { check })
     }
 
-    /// The encoded part of this roster that proves a member or an invitation to any peer that knows the root key.
+    /// The encoded part of this roster that proves a membership or an invitation to any peer that knows the root key.
     pub fn credential(&self, key: NodeId) -> Vec<u8> {
         let trust_chain = self.state.trust_chain.get(&key).into_iter().flatten();
         let entries = trust_chain.filter_map(|id| self.state.entries.get(id)).cloned().collect();

@@ -55,7 +55,7 @@ impl OpenedReply {
 
 #[derive(Default)]
 pub(crate) struct Sealer {
-    /// The keys for the roster with this digest. `None` if it has no wrapped key for this gateway.
+    /// A roster's digest and the keys derived from that roster. The keys are `None` if it has no wrapped key for this gateway.
     keys: Mutex<Option<(Hash, Option<Arc<Keys>>)>>,
     rejections: Mutex<BTreeMap<NodeId, Rejections>>,
 }

@@ -13,10 +13,10 @@ use hayloft_common::planted::PlantedBug;
 use serde::Serialize;
 use std::sync::Arc;
 
-/// The largest encoded description of a node. All members pass it on, so one node could otherwise make gossip too large to send.
+/// The largest encoded description of a node. All members forward descriptions, so without a limit one node could make gossip too large to send.
 const MAX_PEER_INFO: usize = 4096;
 
-/// How far consensus on a layout has come. It is signed too, so that a node cannot pass off a proposal as committed.
+/// The consensus phase of a layout. It is signed too, so that a node cannot pass off a proposal as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Decision {
     Proposed,

@@ -22,7 +22,7 @@ const CHECKSUM_DIGITS: usize = 4;
 const GROUP_DIGITS: usize = 6;
 const TOKEN_PREFIX: &str = "hl1-";
 
-/// Why a text is not a recovery key or a token. It never repeats the text.
+/// Why a text is not a recovery key or a token. The message never includes the input, which may be a secret.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TextError {
     #[error("this is not a recovery key: expected six groups of six letters and digits")]
@@ -72,7 +72,7 @@ impl RecoveryKey {
         SigningKey::from_seed(&blake3::derive_key("hayloft root key", &self.0))
     }
 
-    /// The key of node `number` of the founding machine, if that runs one node per disk. It is derived, so that a node can return even if
+    /// The key of node `number` of the founding machine, if that runs one node per disk. It is derived, so that a node can rejoin even if
     /// its data disk is lost together with the system disk.
     pub fn disk_node_key(&self, number: u8) -> Result<Identity, IdentityError> {
         Identity::from_seed(&blake3::derive_key("hayloft disk node key", &[&self.0[..], &[number]].concat()))
@@ -86,7 +86,7 @@ impl RecoveryKey {
         ))
     }
 
-    /// The authority of a cluster that was created with this key. A converted cluster keeps its own ID instead.
+    /// The authority of a cluster that was created with this key. A cluster converted from `rpc_secret` keeps its existing ID instead.
     pub fn authority(&self) -> Authority {
         let root = self.root_key().id();
         Authority { root, cluster: ClusterId(fingerprint("hayloft cluster id", root)) }

@@ -53,7 +53,7 @@ impl From<TrustError> for RpcError {
     }
 }
 
-/// What must be saved.
+/// The state that is persisted in the roster file.
 #[derive(Clone, Default)]
 struct State {
     roster: Option<Arc<Roster>>,

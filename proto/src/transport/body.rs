@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::{mpsc, oneshot};
 
-/// Chunks that a [`BodySender`] may be ahead of the reader.
+/// The number of chunks buffered between a [`BodySender`] and the reader.
 const CHANNEL_CHUNKS: usize = 4;
 
 /// Why a body cannot be read to its end.
@@ -120,7 +120,7 @@ impl Body {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// The whole body in one piece, copied only if it came in several. Longer than `limit` is an error.
+    /// Reads the whole body into one buffer, copying only if it has several chunks. Fails if it exceeds `limit` bytes.
     pub async fn collect(mut self, limit: usize) -> Result<Bytes, BodyError> {
         if self.length.is_some_and(|length| length > limit as u64) {
             return Err(BodyError::TooLong { limit });
@@ -298,23 +298,23 @@ pub(crate) struct Call {
 pub(crate) struct ReadFeedback {
     commands: mpsc::UnboundedSender<Command>,
     stream: u32,
-    read: u32,
-    batch: u32,
+    unreported: u32,
+    report_threshold: u32,
     is_finished: bool,
 }
 
 impl ReadFeedback {
     pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, stream: u32, window: u32) -> Self {
-        Self { commands, stream, read: 0, batch: window / 8, is_finished: false }
+        Self { commands, stream, unreported: 0, report_threshold: window / 8, is_finished: false }
     }
 
     /// Records that `count` bytes were read. Reports are batched.
     pub(crate) fn consumed(&mut self, count: usize) {
-        self.read = self.read.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
-        if self.read > self.batch {
+        self.unreported = self.unreported.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
+        if self.unreported > self.report_threshold {
             // A closed connection needs no window update.
-            let _ = self.commands.send(Command::Consumed { stream: self.stream, bytes: self.read });
-            self.read = 0;
+            let _ = self.commands.send(Command::Consumed { stream: self.stream, bytes: self.unreported });
+            self.unreported = 0;
         }
     }
 

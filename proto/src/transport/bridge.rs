@@ -25,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// After this time a poll is answered without callers, and the node polls again.
+/// A node's long poll for connection requests returns empty after this time, and the node polls again.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The maximum number of callbacks queued for a node's next poll.
 const MAX_QUEUED: usize = 256;
@@ -101,7 +101,7 @@ impl Bridge {
         &self.flow
     }
 
-    /// Answers a poll of `node`.
+    /// Serves a long poll from `node`: waits for requests that it dial this bridge, and returns them.
     pub async fn await_callers(&self, node: NodeId) -> Vec<Callback> {
         let (wake, woken) = oneshot::channel();
         let is_idle = {
@@ -139,7 +139,7 @@ impl Bridge {
         if polling.queue.len() >= MAX_QUEUED {
             return Err(RpcError::Overloaded { what: format!("{MAX_QUEUED} callers wait for that node") });
         }
-        let expected = self.expect(bulk);
+        let expected = self.issue_ticket(bulk);
         polling.queue.push(Callback { ticket: expected.ticket, bulk });
         if polling.wake.take().is_some_and(|wake| wake.send(()).is_ok()) {
             polling.answered = Some(self.env.now());
@@ -147,21 +147,21 @@ impl Bridge {
         Ok(expected)
     }
 
-    fn expect(self: &Arc<Self>, bulk: bool) -> ExpectedConnection {
+    fn issue_ticket(self: &Arc<Self>, bulk: bool) -> ExpectedConnection {
         let ticket = Ticket(self.env.random_bytes().into());
         let (arrived, arrival) = oneshot::channel();
         self.tickets.lock().insert(ticket, arrived);
         ExpectedConnection { bridge: self.clone(), ticket, bulk, arrival }
     }
 
-    /// Answers `caller`'s request for a connection, and carries that connection until either end closes it or is removed.
+    /// Answers `caller`'s request for a connection, and carries that connection until either end closes it or is removed from the roster.
     pub fn open(self: &Arc<Self>, caller: NodeId, request: &OpenBridge) -> Result<Ticket, RpcError> {
         let OpenBridge { target, bulk } = *request;
         let permit = self.connections.try_acquire().ok_or_else(|| match self.limits.max_bridged {
             0 => RpcError::remote(RemoteCode::NotFound, "this node is not a bridge (rpc_bridge = false)"),
             limit => RpcError::Overloaded { what: format!("{limit} connections are bridged already") },
         })?;
-        let (target_side, caller_side) = (self.call_back(target, bulk)?, self.expect(bulk));
+        let (target_side, caller_side) = (self.call_back(target, bulk)?, self.issue_ticket(bulk));
         let (ticket, this) = (caller_side.ticket, self.clone());
         self.env.spawn("bridged connection", async move {
             let _permit = permit;

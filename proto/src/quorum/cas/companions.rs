@@ -52,7 +52,7 @@ impl CompanionRows {
         };
         let stamps = [row.stamp(), row.stamp().before()];
         self.inherited = restamp_latest(
-            row_companions.chain(version_row.as_ref().map(bytes)),
+            row_companions.chain(version_row.as_ref().map(encode_row)),
             ballot.before(),
             |object| stamps.contains(&object.stamp),
         );
@@ -83,7 +83,7 @@ impl CompanionRows {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
         rows.extend(self.inherited.iter().cloned());
-        let compensating = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
+        let compensating = |row: &ObjectRow| encode_row(&ObjectRow { stamp: ballot, ..row.clone() });
         if let Accept::Earlier(stamp) = accept
             && let Some((_, companions)) =
                 self.attempts.iter().find(|(attempt_stamp, _)| *attempt_stamp == stamp)
@@ -105,7 +105,7 @@ impl CompanionRows {
     }
 }
 
-fn bytes(row: &ObjectRow) -> RowBytes {
+fn encode_row(row: &ObjectRow) -> RowBytes {
     RowBytes { table: TableId::Object, bytes: codec::encode(row) }
 }
 
@@ -121,7 +121,7 @@ fn restamp_latest(
     let mut objects: Vec<ObjectRow> = decoded.filter(is_selected).collect();
     objects.sort_by_cached_key(|row| (row.sort_key(), Reverse(row.stamp)));
     objects.dedup_by(|later, first| later.sort_key() == first.sort_key() && later.stamp < first.stamp);
-    rows.extend(objects.into_iter().map(|object| bytes(&ObjectRow { stamp, ..object })));
+    rows.extend(objects.into_iter().map(|object| encode_row(&ObjectRow { stamp, ..object })));
     // Several nodes may have reported the same rows.
     rows.sort_by(|a, b| a.bytes.cmp(&b.bytes));
     rows.dedup();
@@ -152,11 +152,11 @@ mod tests {
     fn next_write_does_not_resurrect_a_withdrawn_version() {
         let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
         let reported = [row(Slot::NULL_VERSION, found.before(), true), row(Slot::NULL_VERSION, found, false)];
-        for rows in [reported.each_ref().map(bytes), [&reported[1], &reported[0]].map(bytes)] {
+        for rows in [reported.each_ref().map(encode_row), [&reported[1], &reported[0]].map(encode_row)] {
             let current = CasRow::Object(row(Slot::Null, found, false));
             let reported = vec![(found, rows.to_vec()), (found, rows.to_vec())];
             let built_on = CompanionRows::default().build_on(&current, reported, ballot);
-            assert_eq!(built_on, [bytes(&row(Slot::NULL_VERSION, ballot.before(), false))]);
+            assert_eq!(built_on, [encode_row(&row(Slot::NULL_VERSION, ballot.before(), false))]);
         }
     }
 }

@@ -130,7 +130,7 @@ pub struct Operation {
     companion_rows: CompanionRows,
     receipt: Option<Receipt>,
     backoffs: u32,
-    /// The driver of the current step. It needs no retry window, because each retry begins by reading the row again.
+    /// The driver of the current step. Its retries need no time limit, because each retry begins by reading the row again.
     driver: Driver,
     /// The deadline of this step, after which a conflict is no longer retried.
     deadline: Duration,
@@ -218,7 +218,7 @@ impl Operation {
 
     /// Runs the prepare phase, which reads the current row. One round trip.
     pub async fn prepare(&mut self) -> Result<StepOutcome, CasError> {
-        self.begin();
+        self.begin_step();
         self.drive(Next::Again).await
     }
 
@@ -231,14 +231,14 @@ impl Operation {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> Result<StepOutcome, CasError> {
-        self.begin();
+        self.begin_step();
         let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
             Some(Ok(Some(row))) if row.stamp() == self.stamp() => {}
             Some(Err(error)) => return Err(self.failed(CasCause::Row(error.to_string()))),
             _ => return Err(self.failed(CasCause::Row("the row does not belong to this attempt".into()))),
         }
-        if self.is_stale() {
+        if self.promises_expired() {
             self.proposer.restart();
             return self.drive(Next::Again).await;
         }
@@ -255,8 +255,8 @@ impl Operation {
     /// Makes a failed condition final. This takes no message if the row is settled on a quorum, and otherwise one round trip to rewrite
     /// it. Returns [`StepOutcome::Row`] if another write intervened.
     pub async fn fail(&mut self) -> Result<StepOutcome, CasError> {
-        self.begin();
-        let next = if self.is_stale() {
+        self.begin_step();
+        let next = if self.promises_expired() {
             self.proposer.restart();
             Next::Again
         } else {
@@ -267,7 +267,7 @@ impl Operation {
 
     /// Whether the promises are too old to use. Both clocks are checked, because the monotonic one may stop while a machine is
     /// suspended.
-    fn is_stale(&self) -> bool {
+    fn promises_expired(&self) -> bool {
         let env = self.cluster.env();
         let wall = Duration::from_millis(env.wall_millis().saturating_sub(self.prepared_ms));
         env.now().saturating_sub(self.prepared_at).max(wall) > PROMISE_MAX_AGE
@@ -275,13 +275,13 @@ impl Operation {
 
     /// Rewrites the current row under the ballot, whatever it holds.
     async fn rewrite(&mut self) -> Result<StepOutcome, CasError> {
-        self.begin();
+        self.begin_step();
         let next = self.proposer.rewrite();
         self.drive(next).await
     }
 
     /// Starts a step: one call of `prepare`, `write`, `fail` or `rewrite`.
-    fn begin(&mut self) {
+    fn begin_step(&mut self) {
         self.deadline = self.cluster.env().now() + CONDITIONAL_STEP;
         // `backoffs` is not reset: every conflict leads to a new step, and the backoff must keep growing across them.
         self.driver = Driver::for_read(&self.cluster);
@@ -405,8 +405,8 @@ impl Operation {
         self.proposer.use_ballot();
         let write = WriteRows::new(WriteMode::Merge, rows);
         let accept = |_: &WriteRowsReply| Verdict::Accept;
-        let place = placement_hash_of(&self.read.partition_key);
-        let written = writes::write(&self.cluster, place, write, Bytes::new(), accept).await;
+        let placement_hash = placement_hash_of(&self.read.partition_key);
+        let written = writes::write(&self.cluster, placement_hash, write, Bytes::new(), accept).await;
         written.map(drop).map_err(|error| self.failed(error.without_replies()))
     }
 
@@ -426,10 +426,10 @@ impl Operation {
             };
             next = match result {
                 Ok(reply) => {
-                    let (reply, marks) = reply.split();
+                    let (reply, watermarks) = reply.split();
                     wait_for_all &= reply == cas::AcceptReply::Accepted;
-                    if let Some(marks) = marks {
-                        receipt.add(marks);
+                    if let Some(watermarks) = watermarks {
+                        receipt.add(watermarks);
                     }
                     self.proposer.on_accept(node, ballot, reply)
                 }

@@ -42,7 +42,7 @@ struct WriteHistory {
 
 impl WriteHistory {
     /// Records the start of a round in which the rows are sent to all nodes of `sets`.
-    fn send(&mut self, sets: &ReplicaSets, nodes: &[NodeId], rows: usize) {
+    fn record_send(&mut self, sets: &ReplicaSets, nodes: &[NodeId], rows: usize) {
         let may_hold_row = |node: &NodeId| self.rows.iter().any(|row| row.may_be_stored_on(*node));
         self.possible_holders = nodes.iter().copied().filter(may_hold_row).collect();
         if self.rows.is_empty() {
@@ -52,7 +52,7 @@ impl WriteHistory {
     }
 
     /// Records that `node` refused a row, unless it may have stored the write in an earlier round.
-    fn refused(&mut self, row: usize, node: NodeId) {
+    fn record_refusal(&mut self, row: usize, node: NodeId) {
         if !self.possible_holders.contains(&node)
             && let Some(row) = self.rows.get_mut(row)
         {
@@ -107,7 +107,7 @@ async fn put_rounds(
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
         let mut tracker = attempt.write_tracker(&sets);
         let nodes: Vec<NodeId> = tracker.nodes().collect();
-        history.send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, row_count);
+        history.record_send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, row_count);
         if let Some(deferred) = &deferred {
             for node in nodes {
                 attempt.add(node, deferred.start(epoch, node, &message));
@@ -127,7 +127,7 @@ async fn put_rounds(
                     for (row, outcome) in reply.outcomes.iter().enumerate() {
                         if let RowOutcome::Outdated(newer) = outcome {
                             outdated = outdated.max(Some(*newer));
-                            history.refused(row, node);
+                            history.record_refusal(row, node);
                         }
                     }
                     newest = newest.max(outdated);
@@ -141,7 +141,7 @@ async fn put_rounds(
                 Err(error) => {
                     tracker.fail(node);
                     if !error.maybe_executed() {
-                        (0..row_count).for_each(|row| history.refused(row, node));
+                        (0..row_count).for_each(|row| history.record_refusal(row, node));
                     }
                     if tracker.state() == QuorumState::Impossible && newest.is_none() {
                         break;

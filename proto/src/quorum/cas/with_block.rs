@@ -57,7 +57,7 @@ struct NearCopies {
     epoch: u64,
     nodes: Vec<NodeId>,
     /// A node is distant if its round-trip time is above this.
-    radius: Duration,
+    max_near_rtt: Duration,
 }
 
 /// What the gateway knows about the block.
@@ -99,9 +99,9 @@ pub(super) fn begin<'a>(
     let sender = progress.clone();
     let store_block = async move {
         let write = (!has_full_replica(cluster, &block)).then_some(sealed);
-        let is_announced = write.is_some();
+        let sends_rows_with_block = write.is_some();
         let watch_near_copies = async {
-            let near = if is_announced { near_copies(cluster, block, digest).await } else { None };
+            let near = if sends_rows_with_block { near_copies(cluster, block, digest).await } else { None };
             sender.set(Progress { near, stored_at: None });
             std::future::pending().await
         };
@@ -141,14 +141,14 @@ async fn near_copies(cluster: &Arc<Cluster>, block: Hash, write: Hash) -> Option
         .map(|(preference, node)| (preference.round_trip, node))
         .collect();
     nodes.sort_unstable();
-    let [near @ .., (last, _)] = nodes.get(..cluster.write_quorum(set.len()))? else { return None };
-    let radius = *last / 4;
-    if *last < MIN_EARLY_RTT || near.last()?.0 > radius {
+    let [near @ .., (quorum_rtt, _)] = nodes.get(..cluster.write_quorum(set.len()))? else { return None };
+    let max_near_rtt = *quorum_rtt / 4;
+    if *quorum_rtt < MIN_EARLY_RTT || near.last()?.0 > max_near_rtt {
         return None;
     }
     let nodes: Vec<NodeId> = near.iter().map(|(_, node)| *node).collect();
     try_join_all(nodes.iter().map(|node| await_block(cluster, layout.epoch, *node, write))).await.ok()?;
-    Some(NearCopies { epoch: layout.epoch, nodes, radius })
+    Some(NearCopies { epoch: layout.epoch, nodes, max_near_rtt })
 }
 
 async fn await_block(cluster: &Arc<Cluster>, epoch: u64, node: NodeId, write: Hash) -> Result<(), RpcError> {
@@ -235,7 +235,7 @@ impl DeferredRowSender {
     ) -> Option<(WriteRowsReply, Body)> {
         let near =
             self.progress.wait_for(|state| state.stored_at.is_some() || state.near.is_some()).await.near?;
-        let is_distant = self.cluster.preference(node).round_trip > near.radius;
+        let is_distant = self.cluster.preference(node).round_trip > near.max_near_rtt;
         if near.epoch != epoch || !is_distant || !(self.is_fresh)() {
             return None;
         }

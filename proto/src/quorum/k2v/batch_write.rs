@@ -69,7 +69,7 @@ impl Plan {
 /// Writes each row to a quorum of each of its write sets. Returns the indexes of rejected rows: in `Put` mode, a node rejects a write that would make
 /// the row too large.
 ///
-/// `stored_locally` gives this node's ID and the epoch at which it stored the rows durably. At that epoch, it counts without being called.
+/// `stored_locally` gives this node's ID and the epoch at which it stored the rows durably. At that epoch, it counts as an ack without an RPC.
 pub async fn write_batch(
     cluster: &Arc<Cluster>,
     rows: Vec<PlacedRow>,
@@ -107,7 +107,7 @@ pub async fn write_batch(
     }
 }
 
-/// The calls to one node. Returns the rows that it refused.
+/// Sends one node its rows, split into calls of about [`CALL_BYTES`]. Returns the indexes of the rows that it refused.
 fn deliver(
     cluster: &Arc<Cluster>,
     epoch: u64,
@@ -157,7 +157,7 @@ async fn write(
         for (index, outcome) in std::mem::take(&mut indexes).into_iter().zip(reply.outcomes) {
             if outcome == RowOutcome::Written { &mut indexes } else { &mut refused }.push(index);
         }
-        // If one is refused, none of the call's rows is written.
+        // If any row is refused, none of the call's rows is written.
         if refused.len() == refused_before || indexes.is_empty() {
             return Ok(refused);
         }

@@ -244,23 +244,23 @@ mod tests {
     #[test]
     fn a_write_supersedes_only_values_that_its_client_has_read() {
         for seed in 0..300 {
-            let mut draw = hayloft_common::hash::Hash::of(&u64::to_le_bytes(seed)).0.into_iter().cycle();
+            let mut random_bytes = hayloft_common::hash::Hash::of(&u64::to_le_bytes(seed)).0.into_iter().cycle();
             let mut gateway = Gateway::new();
             let mut replicas = [Item::new(), Item::new(), Item::new()];
             let mut late: Vec<(usize, Item)> = Vec::new();
             let mut alive: Vec<Vec<u8>> = Vec::new();
             for step in 0..30u8 {
-                let skipped = usize::from(draw.next().unwrap_or_default()) % 3;
+                let skipped = usize::from(random_bytes.next().unwrap_or_default()) % 3;
                 let mut merged = Item::new();
                 replicas.iter().enumerate().filter(|(n, _)| *n != skipped).for_each(|(_, r)| merged.merge(r));
                 let mut visible: Vec<Vec<u8>> = values(&merged).into_iter().map(<[u8]>::to_vec).collect();
                 visible.sort();
                 assert_eq!(visible, alive, "seed {seed} step {step}");
-                let reads_first = draw.next().unwrap_or_default().is_multiple_of(2);
+                let reads_first = random_bytes.next().unwrap_or_default().is_multiple_of(2);
                 let seen = if reads_first { merged.context() } else { Context::new() };
                 // Some values are too large to be sent again with the next write.
                 let large =
-                    if draw.next().unwrap_or_default().is_multiple_of(4) { MAX_RETAINED_PER_ITEM } else { 0 };
+                    if random_bytes.next().unwrap_or_default().is_multiple_of(4) { MAX_RETAINED_PER_ITEM } else { 0 };
                 let value = [vec![step], vec![0; large]].concat();
                 let item = gateway.write(&seen, &value);
                 if reads_first {
@@ -268,11 +268,11 @@ mod tests {
                 }
                 alive.push(value);
                 alive.sort();
-                let lagging_replica = usize::from(draw.next().unwrap_or_default()) % 3;
+                let lagging_replica = usize::from(random_bytes.next().unwrap_or_default()) % 3;
                 for (n, replica) in replicas.iter_mut().enumerate() {
                     if n == lagging_replica { late.push((n, item.clone())) } else { replica.merge(&item) }
                 }
-                if draw.next().unwrap_or_default().is_multiple_of(3) && !late.is_empty() {
+                if random_bytes.next().unwrap_or_default().is_multiple_of(3) && !late.is_empty() {
                     let (n, item) = late.remove(usize::from(step) % late.len());
                     replicas[n].merge(&item);
                 }

@@ -1,7 +1,7 @@
 //! Long polls for changes of an item or a range. A poll reads a quorum and, if nothing is new, watches the nodes that replied. When a watch
 //! fires, it reads again, and includes the node at which it fired.
 //!
-//! No acknowledged write is missed: it is on a write quorum, which intersects the read quorum of watched nodes. That node either has the write
+//! No acknowledged write is missed: it is on a write quorum, which intersects the read quorum of watched nodes. A node in both has the write
 //! when the watch is added, or commits it afterwards and fires. A watch lasts for one layout epoch and one run of its node; when either ends,
 //! the poll starts over.
 //!
@@ -207,7 +207,7 @@ struct Logs {
 }
 
 impl Logs {
-    fn page(&mut self, replies: &[(NodeId, crate::message::k2v::ReadK2vRangeReply)]) {
+    fn record_page(&mut self, replies: &[(NodeId, crate::message::k2v::ReadK2vRangeReply)]) {
         self.pages += 1;
         for (node, reply) in replies {
             let (_, pages) = self.served.entry(reply.log).or_insert((reply.position, 0));
@@ -235,7 +235,7 @@ async fn read_full_range(reader: &Reader, range: &KeyRange) -> Result<RangeChang
         let mut remaining = range.clone();
         loop {
             let page = reader.page(&remaining, usize::MAX, Want::All, None).await?;
-            logs.page(&page.replies);
+            logs.record_page(&page.replies);
             for MergedItem { key, item, replicas_agree, .. } in page.items {
                 bytes += key.len() + item.value_bytes();
                 if !replicas_agree {
@@ -273,12 +273,12 @@ async fn read_unseen(
         loop {
             let page = reader.page(&remaining, usize::MAX, want, Some(marker)).await?;
             let mut known = page.replies.iter().filter(|(_, reply)| reply.known);
-            let fresh = known.clone().any(|(_, reply)| !reply.expired);
-            if !fresh && known.next().is_some() {
+            let has_valid_position = known.clone().any(|(_, reply)| !reply.expired);
+            if !has_valid_position && known.next().is_some() {
                 return Err(MarkerError::Expired.into());
             }
-            let all_fresh = page.replies.iter().all(|(_, reply)| reply.known && !reply.expired);
-            if want == Want::Unseen && !all_fresh && fresh {
+            let all_positions_valid = page.replies.iter().all(|(_, reply)| reply.known && !reply.expired);
+            if want == Want::Unseen && !all_positions_valid && has_valid_position {
                 // Some replica's log has no valid marker position. Read all rows, to compare them with a replica whose position is valid.
                 want = Want::All;
                 continue 'again;
@@ -287,7 +287,7 @@ async fn read_unseen(
                 let theirs: BTreeSet<u32> = reply.caught_up.iter().copied().collect();
                 caught_up = Some(caught_up.map_or(theirs.clone(), |all| &all & &theirs));
             }
-            logs.page(&page.replies);
+            logs.record_page(&page.replies);
             for MergedItem { key, item, replicas_agree, seen } in page.items {
                 if seen {
                     // Some of these logs do not have the item yet.
@@ -319,14 +319,14 @@ async fn read_unseen(
         }
         // The marker no longer needs to list the items that all these logs have.
         let caught_up = caught_up.unwrap_or_default();
-        let done: BTreeMap<&[u8], &Context> = marker
+        let replicated: BTreeMap<&[u8], &Context> = marker
             .seen
             .iter()
             .enumerate()
             .filter(|(index, _)| caught_up.contains(&(*index as u32)))
             .map(|(_, seen)| (&seen.sort_key[..], &seen.context))
             .collect();
-        next.seen.retain(|seen| done.get(&seen.sort_key[..]) != Some(&&seen.context));
+        next.seen.retain(|seen| replicated.get(&seen.sort_key[..]) != Some(&&seen.context));
         next.logs = complete_logs;
         return Ok((next, items, logs.nodes.into_iter().collect()));
     }

@@ -78,7 +78,7 @@ fn is_seen(cluster: &Cluster, copies: &ReplicaEntries<'_>) -> bool {
     copies.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
 }
 
-fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
+fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, read_excluded_rows: bool) -> Result<Verdict, K2vError> {
     if is_seen(cluster, copies) {
         return Ok(Verdict::Excluded);
     }
@@ -88,7 +88,7 @@ fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, keep_hashes: bool) -
     });
     let first = hashes.next().flatten();
     if first.is_some() && hashes.all(|hash| hash == first) {
-        return Ok(if keep_hashes { Verdict::NeedsRead } else { Verdict::Excluded });
+        return Ok(if read_excluded_rows { Verdict::NeedsRead } else { Verdict::Excluded });
     }
     let mut rows = Vec::with_capacity(copies.len());
     for entry in copies {
@@ -161,7 +161,7 @@ impl Reader {
         }
         let (read, _) = self.items(&to_read).await?;
         if let Some(unread) = to_read.get(read.len()) {
-            // Too many bytes for one page: it ends here.
+            // The read by key reached its byte limit, so the page ends at the first unread key.
             next = Some(unread.clone().into_bytes());
             items.retain(|key: &String, _| is_before(range, key.as_bytes(), next.as_deref()));
         }

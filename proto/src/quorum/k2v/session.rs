@@ -171,7 +171,7 @@ async fn run(
                 cluster.learn_encoded(layout).await;
             }
         }
-        sessions.notify(session.all(), WakeReason::Lost);
+        sessions.notify(session.watch_ids(), WakeReason::Lost);
     }
 }
 
@@ -188,8 +188,8 @@ struct Session {
     watched: BTreeSet<u64>,
     add: BTreeMap<u64, Arc<K2vWatch>>,
     remove: BTreeSet<u64>,
-    waits: FuturesUnordered<PollCall>,
-    change: Option<UpdateCall>,
+    long_polls: FuturesUnordered<PollCall>,
+    update: Option<UpdateCall>,
 }
 
 impl Session {
@@ -203,8 +203,8 @@ impl Session {
             watched: BTreeSet::new(),
             add: BTreeMap::new(),
             remove: BTreeSet::new(),
-            waits: FuturesUnordered::new(),
-            change: None,
+            long_polls: FuturesUnordered::new(),
+            update: None,
         }
     }
 
@@ -222,7 +222,7 @@ impl Session {
     }
 
     /// All watches, sent or not.
-    fn all(&self) -> Vec<u64> {
+    fn watch_ids(&self) -> Vec<u64> {
         self.watched.iter().chain(self.add.keys()).copied().collect()
     }
 
@@ -237,19 +237,19 @@ impl Session {
             if self.cluster.layout().epoch != self.epoch {
                 return Err(RpcError::remote(crate::error::RemoteCode::NotReady, "the layout has changed"));
             }
-            self.start_change();
-            self.start_waits();
-            if self.change.is_none() && self.waits.is_empty() {
+            self.start_update();
+            self.start_long_polls();
+            if self.update.is_none() && self.long_polls.is_empty() {
                 return Ok(());
             }
             // Biased, so that finished calls are handled first. Commands cannot starve them, and each pass drains the command queue.
             tokio::select! { biased;
-                done = poll_change(&mut self.change) => {
-                    self.change = None;
+                done = await_update(&mut self.update) => {
+                    self.update = None;
                     self.begun = true;
                     self.end_watches(sessions, done?.refused, WakeReason::Lost);
                 }
-                Some(done) = self.waits.next() => self.end_watches(sessions, done?.fired, WakeReason::Fired(self.node)),
+                Some(done) = self.long_polls.next() => self.end_watches(sessions, done?.fired, WakeReason::Fired(self.node)),
                 Some(command) = commands.recv() => {
                     self.enqueue(command);
                     while let Ok(command) = commands.try_recv() {
@@ -270,8 +270,8 @@ impl Session {
     }
 
     /// Sends the pending additions and removals, unless such a call is in flight.
-    fn start_change(&mut self) {
-        if self.change.is_some() || (self.add.is_empty() && self.remove.is_empty()) {
+    fn start_update(&mut self) {
+        if self.update.is_some() || (self.add.is_empty() && self.remove.is_empty()) {
             return;
         }
         let (mut add, mut remove) = (Vec::new(), Vec::new());
@@ -288,17 +288,17 @@ impl Session {
         }
         let (cluster, node, epoch) = (self.cluster.clone(), self.node, self.epoch);
         let watch = WatchK2v { session: self.id, begins: !self.begun, add, remove };
-        self.change = Some(Box::pin(async move {
+        self.update = Some(Box::pin(async move {
             Ok(cluster.call_at(epoch, node, &watch, Body::empty(), CALL_DEADLINE).await?.0)
         }));
     }
 
     /// Keeps long polls open at the node while it has watches.
-    fn start_waits(&mut self) {
-        while self.begun && !self.watched.is_empty() && self.waits.len() < POLLS_PER_NODE {
+    fn start_long_polls(&mut self) {
+        while self.begun && !self.watched.is_empty() && self.long_polls.len() < POLLS_PER_NODE {
             let (cluster, node, epoch) = (self.cluster.clone(), self.node, self.epoch);
             let poll = PollK2v { session: self.id };
-            self.waits.push(Box::pin(async move {
+            self.long_polls.push(Box::pin(async move {
                 Ok(cluster.call_at(epoch, node, &poll, Body::empty(), POLL_DEADLINE).await?.0)
             }));
         }
@@ -306,9 +306,9 @@ impl Session {
 }
 
 /// Awaits the call in flight. Never completes if there is none.
-async fn poll_change(change: &mut Option<UpdateCall>) -> Result<WatchK2vReply, RpcError> {
-    match change {
-        Some(change) => change.await,
+async fn await_update(update: &mut Option<UpdateCall>) -> Result<WatchK2vReply, RpcError> {
+    match update {
+        Some(update) => update.await,
         None => std::future::pending().await,
     }
 }

@@ -22,7 +22,7 @@ pub struct RangeQuery {
     pub tombstones: bool,
 }
 
-/// The size of its items, in bytes, after which a page ends with `next`.
+/// A page is truncated, and its `next` set, once its items reach this many bytes.
 pub const MAX_PAGE_BYTES: usize = 8 << 20;
 
 /// Sort keys with their items, in order.
@@ -64,7 +64,7 @@ pub enum K2vError {
     /// Too few nodes answered. A write may have reached some, and spread later.
     #[error(transparent)]
     Unavailable(#[from] QuorumError),
-    /// These items (by their index in the request) were not written; all others are.
+    /// These items (by their index in the request) were not written; all other items were written.
     #[error("{} of the items were not written", .0.len())]
     Refused(Vec<(usize, K2vRefusal)>),
     #[error(transparent)]

@@ -26,12 +26,12 @@ impl Entropy for FixedEntropy {
     }
 }
 
-fn recovery() -> RecoveryKey {
+fn recovery_key() -> RecoveryKey {
     RecoveryKey::new([0; 20])
 }
 
 fn ring(generation: Generation) -> Ring {
-    recovery().ring(recovery().authority().cluster).at(generation).unwrap()
+    recovery_key().ring(recovery_key().authority().cluster).at(generation).unwrap()
 }
 
 fn state(newest: Generation, oldest: Generation) -> KeyState {
@@ -39,11 +39,11 @@ fn state(newest: Generation, oldest: Generation) -> KeyState {
 }
 
 fn encrypted_roster() -> Roster {
-    three_node_roster().with_new_key(&recovery(), 1, &FixedEntropy).unwrap()
+    three_node_roster().with_new_key(&recovery_key(), 1, &FixedEntropy).unwrap()
 }
 
 pub(super) fn with_rotated_keys(roster: &Roster) -> Roster {
-    roster.with_new_key(&recovery(), roster.key_state().oldest, &FixedEntropy).unwrap()
+    roster.with_new_key(&recovery_key(), roster.key_state().oldest, &FixedEntropy).unwrap()
 }
 
 pub(super) fn with_old_keys_retired(roster: &Roster) -> Roster {
@@ -83,7 +83,7 @@ fn ids<'a>(members: impl Iterator<Item = &'a RosterMember>) -> BTreeSet<NodeId> 
 }
 
 /// Invites [`THIRD_GATEWAY`] as a gateway, and admits it.
-fn with_invited(roster: &Roster) -> Roster {
+fn with_invited_gateway(roster: &Roster) -> Roster {
     let (registrar, keys) = (id(NODE), roster.key_state());
     let invitation = Invitation {
         key: id(30),
@@ -105,7 +105,7 @@ fn every_gateway_gets_the_key_and_no_node_does() {
         (state(0, 0), 0)
     );
     assert_eq!(
-        three_node_roster().with_wrapped_keys(&recovery(), &FixedEntropy).unwrap().digest(),
+        three_node_roster().with_wrapped_keys(&recovery_key(), &FixedEntropy).unwrap().digest(),
         three_node_roster().digest()
     );
     let bytes = encrypted_roster().encode();
@@ -122,7 +122,7 @@ fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
     let generated = Identity::generate().unwrap();
     let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
     let roster = with_gateway(&encrypted_roster(), generated.id())
-        .with_wrapped_keys(&recovery(), &FixedEntropy)
+        .with_wrapped_keys(&recovery_key(), &FixedEntropy)
         .unwrap();
     for identity in [generated, loaded] {
         assert_eq!(roster.ring_for(&identity.signing_key()).unwrap().secret(), ring(1).secret());
@@ -141,7 +141,7 @@ fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
         assert!(wrapped_key::unwrap(&changed, &gateway).is_none(), "{at}");
         assert!(wrapped_key::unwrap(&wrapped[..at], &gateway).is_none(), "{at}");
     }
-    // The neutral element, with which anybody could compute the agreed key, and a value that is not on the curve.
+    // The curve's identity point, for which anybody could compute the shared secret, and a value that is not on the curve.
     for y in [1, 2] {
         let invalid = NodeId(std::array::from_fn(|at| if at == 0 { y } else { 0 }));
         assert!(wrapped_key::wrap(ring.secret(), invalid, &FixedEntropy).is_none(), "{y}");
@@ -150,12 +150,12 @@ fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
 
 #[test]
 fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_key() {
-    let joined = with_invited(&encrypted_roster());
+    let joined = with_invited_gateway(&encrypted_roster());
     assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD_GATEWAY)]));
     assert_eq!(key_generation_of(&joined, THIRD_GATEWAY), None);
     for roster in [
         with_keys_wrapped_by(&joined, SECOND_GATEWAY),
-        joined.with_wrapped_keys(&recovery(), &FixedEntropy).unwrap(),
+        joined.with_wrapped_keys(&recovery_key(), &FixedEntropy).unwrap(),
     ] {
         assert_eq!(key_generation_of(&roster, THIRD_GATEWAY), Some(1));
         assert!(roster.wrapping_statement(&ring(1), &FixedEntropy, |_| true).is_none());
@@ -194,7 +194,7 @@ fn a_wrong_recovery_key_neither_rotates_nor_wraps_keys() {
     let (roster, wrong) = (with_gateway(&encrypted_roster(), id(THIRD_GATEWAY)), RecoveryKey::new([1; 20]));
     assert!(matches!(roster.with_new_key(&wrong, 1, &FixedEntropy), Err(RosterError::OtherAuthority)));
     assert!(roster.with_wrapped_keys(&wrong, &FixedEntropy).is_err());
-    let other_cluster = recovery().ring(wrong.authority().cluster);
+    let other_cluster = recovery_key().ring(wrong.authority().cluster);
     for other in [wrong.ring(roster.authority().cluster), other_cluster] {
         assert_ne!(other.at(1).unwrap().check(), ring(1).check());
     }
@@ -205,7 +205,7 @@ fn the_last_generation_cannot_be_rotated() {
     let check = ring(MAX_GENERATION).check();
     let last = NewKey { state: state(MAX_GENERATION, MAX_GENERATION), check, excluded: BTreeSet::new() };
     let roster = initial_roster().signed(&Statement::NewKey(last), &key(ROOT)).unwrap();
-    let result = roster.with_new_key(&recovery(), MAX_GENERATION, &FixedEntropy);
+    let result = roster.with_new_key(&recovery_key(), MAX_GENERATION, &FixedEntropy);
     assert!(matches!(result, Err(RosterError::NoGenerationLeft)));
 }
 
@@ -276,14 +276,14 @@ fn a_retirement_ends_only_the_change_that_it_names() {
     // A rotation that races with the retirement keeps plaintext readable until it is retired itself.
     let raced = with_rotated_keys(&converting).merged(&converted.encode()).unwrap();
     assert_eq!(raced.key_state(), state(2, PLAINTEXT));
-    let readmitted = converted.with_new_key(&recovery(), PLAINTEXT, &FixedEntropy).unwrap();
+    let readmitted = converted.with_new_key(&recovery_key(), PLAINTEXT, &FixedEntropy).unwrap();
     assert_eq!(readmitted.key_state(), state(2, PLAINTEXT));
 }
 
 #[test]
 fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
     let roster = with_keys_wrapped_by(
-        &with_invited(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))),
+        &with_invited_gateway(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))),
         GATEWAY,
     );
     let credential = Roster::decode(&roster.credential(id(THIRD_GATEWAY))).unwrap();
@@ -309,7 +309,7 @@ fn only_the_invitation_of_a_gateway_sets_the_key_state() {
 /// A roster that uses every kind of key statement: encryption is enabled, one gateway joins, and another is removed with a key rotation.
 fn roster_with_key_history() -> Roster {
     let joined = with_keys_wrapped_by(
-        &with_invited(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))),
+        &with_invited_gateway(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))),
         SECOND_GATEWAY,
     );
     with_old_keys_retired(&with_rotated_keys(&with_member_removed(&joined, SECOND_GATEWAY)))
