@@ -63,7 +63,7 @@ pub struct Membership {
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
-    /// The nodes that an operator has told the cluster to forget. They stay in `peers` and `acks`, so that a node that returns with older metadata can
+    /// The nodes that an operator has told the cluster to forget. They stay in `peers` and `acks`, so that a node returning with older metadata can
     /// still detect its rollback. Each node has a counter, merged by maximum, which is odd while the node is forgotten.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
