@@ -27,9 +27,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A file in the metadata directory that makes the next start accept the restored metadata as complete. `hayloft recover` writes it if all nodes
-/// of the cluster return at once, because each would wait for the others to refill it.
+/// of the cluster return at once, because each would otherwise wait for the others to refill it.
 pub const TRUST_FILE: &str = "trust_restored";
-/// Mirrors written within this time of each other count as those of nodes that stopped together. This is safe because no tombstone is garbage
+/// If two mirrors were written within this time of each other, neither counts as outdated. This is safe because no tombstone is garbage
 /// collected so soon after the deletion.
 const MAX_MIRROR_SKEW_MS: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ pub struct MirroredNode {
     /// The disks that the node was using.
     pub disks: BTreeSet<DiskId>,
     pub layout: ActiveLayout,
-    rounds: BTreeMap<NodeId, u64>,
+    gc_rounds: BTreeMap<NodeId, u64>,
 }
 
 /// Why a metadata mirror cannot be read.
@@ -87,12 +87,12 @@ impl UsedDisk {
         let disks =
             if scan.disks.is_empty() { known_disks(&view)? } else { scan.disks.into_keys().collect() };
         let escrowed_key = catalog.node_key;
-        Ok(stored_state(&view)?.map(|(layout, rounds)| MirroredNode {
+        Ok(stored_state(&view)?.map(|(layout, gc_rounds)| MirroredNode {
             state,
             escrowed_key,
             disks,
             layout,
-            rounds,
+            gc_rounds,
         }))
     }
 
@@ -108,7 +108,7 @@ impl MirroredNode {
     pub fn is_outdated_by(&self, other: &Self) -> bool {
         let node = &self.state.node;
         other.state.taken_ms.abs_diff(self.state.taken_ms) > MAX_MIRROR_SKEW_MS
-            && (other.layout.epoch > self.layout.epoch || other.rounds.get(node) > self.rounds.get(node))
+            && (other.layout.epoch > self.layout.epoch || other.gc_rounds.get(node) > self.gc_rounds.get(node))
     }
 }
 
@@ -167,8 +167,8 @@ async fn finish(background: &Arc<Background>) -> Result<(), WorkerError> {
     block_scan::start(background).await
 }
 
-/// Holds a shared lock on each data directory that is online, so that no setup command takes it. An offline disk is unlocked, because an open
-/// directory cannot be unmounted.
+/// Holds a shared lock on each data directory that is online, so that no setup command takes it. An offline disk is unlocked, because the open
+/// directory handle would prevent unmounting it.
 async fn lock_disks(background: Arc<Background>) {
     let (env, store) = (&background.node.env, &background.node.blocks.store);
     loop {

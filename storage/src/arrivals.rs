@@ -1,7 +1,7 @@
 //! Tracks recent block puts that included their object's rows (`common/docs/single-block.md`), keyed by the digest of those rows.
 //!
-//! The registry has two uses. Requests from other members wait in it until a block is stored. A row write checks whether a redo record already
-//! holds its rows, in which case it needs no sync. Entries are only an optimization: without one, the rows are sent later and synced.
+//! The registry has two uses. Another member can wait until this node has stored a block. A row write checks whether a redo record already
+//! holds its rows, in which case it needs no fsync. Entries are only an optimization: without one, the rows are sent later and synced.
 
 use crate::blocks::Location;
 use hayloft_common::hash::Hash;

@@ -207,10 +207,10 @@ impl ClientConnection {
                 read?;
                 progressed = true;
             }
-            self.admit();
+            self.send_queued();
             progressed |= self.socket.poll_bodies(cx);
             while let Some((stream, error)) = self.socket.take_failed() {
-                self.source_failed(stream, error);
+                self.on_request_body_error(stream, error);
                 progressed = true;
             }
             if self.socket.defers_write() {
@@ -250,9 +250,9 @@ impl ClientConnection {
             Command::Call(call) => {
                 let queued = self.socket.mux.queued_bytes() + call.request.head.len();
                 if self.waiting.len() >= self.limits.max_queued_calls {
-                    refuse(*call, format!("{} calls are queued for this peer", self.waiting.len()));
+                    reject_overloaded(*call, format!("{} calls are queued for this peer", self.waiting.len()));
                 } else if queued > self.limits.max_queued_bytes {
-                    refuse(*call, format!("{queued} bytes are queued for this peer"));
+                    reject_overloaded(*call, format!("{queued} bytes are queued for this peer"));
                 } else {
                     self.waiting.push_back(call);
                 }
@@ -273,7 +273,7 @@ impl ClientConnection {
     }
 
     /// Sends queued calls, up to the peer's stream limit.
-    fn admit(&mut self) {
+    fn send_queued(&mut self) {
         while !self.waiting.is_empty() && self.socket.mux.can_open() {
             let Some(call) = self.waiting.pop_front() else { return };
             if call.reply.is_closed() {
@@ -381,7 +381,7 @@ impl ClientConnection {
     }
 
     /// Fails and cancels a call whose request body cannot be read.
-    fn source_failed(&mut self, stream: u32, error: BodyError) {
+    fn on_request_body_error(&mut self, stream: u32, error: BodyError) {
         if let Some(call) = self.calls.get_mut(&stream) {
             if let Some(reply) = call.reply.take() {
                 let _ = reply.send(Err(error.into()));
@@ -406,7 +406,7 @@ impl ClientConnection {
     }
 }
 
-fn refuse(call: Call, what: String) {
+fn reject_overloaded(call: Call, what: String) {
     // The caller may have cancelled.
     let _ = call.reply.send(Err(RpcError::Overloaded { what }));
 }

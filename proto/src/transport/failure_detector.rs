@@ -7,7 +7,7 @@ use crate::limits::Limits;
 use crate::transport::multiplex::End;
 use std::time::Duration;
 
-/// The idle time before a ping, in ping intervals. A bridge closes a connection after ten idle intervals.
+/// The idle time before a ping, in ping intervals. A bridge (a node that forwards a connection) closes it after ten idle intervals.
 const QUIET_INTERVALS: u32 = 2;
 const IDLE_BULK_INTERVALS: u32 = 8;
 
@@ -45,8 +45,8 @@ pub(crate) fn check(
         Some(age) if silence >= limits.dead_after && age + limits.ping_interval >= limits.dead_after => {
             Verdict::Dead
         }
-        // So long a silence without a ping means that this process was suspended. Close the connection, because its buffered data may be too old to
-        // act on.
+        // A ping was due long ago but never sent, so this process must have been suspended. Close the connection, because its buffered data may be
+        // too old to act on.
         None if silence >= limits.ping_interval * IDLE_BULK_INTERVALS + limits.dead_after => Verdict::Dead,
         None if silence >= quiet => Verdict::Ping,
         _ => Verdict::Alive,

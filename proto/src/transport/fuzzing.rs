@@ -49,7 +49,7 @@ pub fn conn(bytes: &[u8]) {
                 }
                 _ => {}
             }
-            while conn.pop().is_some() || conn.next_wanted().is_some() {}
+            while conn.pop().is_some() || conn.next_needing_data().is_some() {}
         }
     }
 }

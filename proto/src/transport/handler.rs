@@ -21,7 +21,7 @@ pub struct Incoming {
     pub method: u16,
     pub head: Bytes,
     pub body: Body,
-    /// The time left. For a block it counts from the last byte received. The handler's future is dropped when it expires.
+    /// The time left until the handler's future is dropped. For a block transfer, the timer restarts whenever data is received.
     pub deadline: Duration,
     pub trace: Option<TraceContext>,
 }
@@ -51,12 +51,12 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when the connection of that number has ended, for whatever reason.
     fn disconnected(&self, _number: u64) {}
 
-    /// The bridge, which accepts connections that present a ticket.
+    /// The NAT traversal relay, if any. It takes over connections that open with a bridge ticket.
     fn bridge(&self) -> Option<&Bridge> {
         None
     }
 
-    /// The registrar, which admits machines that present a token.
+    /// The handler of join requests, if any. It adds machines that present an invitation token to the cluster.
     fn registrar(&self) -> Option<&dyn Registrar> {
         None
     }

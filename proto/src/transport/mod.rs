@@ -1,5 +1,5 @@
-//! The RPC transport. A call is a method number, a head (the encoded message) and a streamed body, and so is its reply; only bridges and joins know
-//! message types.
+//! The RPC transport. A call is a method number, a head (the encoded message) and a streamed body, and so is its reply. Heads are opaque here: only
+//! the `bridge` and `join` modules decode messages.
 //!
 //! | Concern | Module |
 //! | --- | --- |

@@ -18,7 +18,7 @@ pub struct PeerStats {
     pub connected: bool,
     /// Smoothed round-trip time of pings (RFC 6298's weights).
     pub srtt: Option<Duration>,
-    /// The shortest round trip of recent pings, which is that of the path without queues.
+    /// The minimum round-trip time of recent pings, which approximates the path's latency without queueing.
     pub min_rtt: Option<Duration>,
     /// The approximate 95th percentile of the latency of recent small calls, including the peer's processing time.
     pub p95: Option<Duration>,
@@ -78,11 +78,11 @@ impl PeerMeter {
         self.state.lock().stats.silent_since.get_or_insert(now);
     }
 
-    pub(crate) fn set_local(&self, is_colocated: bool) {
+    pub(crate) fn set_colocated(&self, is_colocated: bool) {
         self.state.lock().stats.is_colocated = is_colocated;
     }
 
-    pub(crate) fn round_trip(&self, sample: Duration) {
+    pub(crate) fn record_round_trip(&self, sample: Duration) {
         let mut state = self.state.lock();
         state.stats.srtt = Some(state.stats.srtt.map_or(sample, |srtt| (srtt * 7 + sample) / 8));
         if state.round_trips.len() == MIN_RTT_SAMPLES {
@@ -137,12 +137,12 @@ mod tests {
     #[test]
     fn the_shortest_round_trip_ignores_queues_and_follows_a_longer_route() {
         let (meter, ms) = (PeerMeter::default(), Duration::from_millis);
-        meter.round_trip(ms(20));
+        meter.record_round_trip(ms(20));
         for _ in 1..MIN_RTT_SAMPLES {
-            meter.round_trip(ms(90));
+            meter.record_round_trip(ms(90));
         }
         assert_eq!(meter.stats().min_rtt, Some(ms(20)));
-        meter.round_trip(ms(95));
+        meter.record_round_trip(ms(95));
         assert_eq!(meter.stats().min_rtt, Some(ms(90)));
     }
 

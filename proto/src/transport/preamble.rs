@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "HAYLOFTB" ticket 16    one end of a bridged connection
-//! "HAYLOFTJ" TLS…         a machine with an invitation
+//! "HAYLOFTJ" TLS…         a request to join the cluster
 //! TLS…                    calls
 //! ```
 

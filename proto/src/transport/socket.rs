@@ -39,7 +39,7 @@ const MAX_WRITE_SLICES: usize = 32;
 const MAX_READS: usize = 8;
 /// The most rounds of work before a connection's task yields.
 pub(crate) const MAX_POLL_ROUNDS: usize = 4;
-/// A long incoming frame or body is acknowledged at this interval, because the sender's own pings are queued behind it.
+/// How often a long incoming frame or body is acknowledged. The sender's pings queue behind its data, so it needs this sign that we are alive.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for sending the final frame when a connection closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -258,7 +258,7 @@ impl FramedSocket {
             self.ping = None;
             // Only connections for small calls are sampled, because on a bulk connection pings queue behind block data.
             if let Some(meter) = self.meter.as_ref().filter(|_| self.kind == Kind::Small) {
-                meter.round_trip(self.env.now().saturating_sub(sent));
+                meter.record_round_trip(self.env.now().saturating_sub(sent));
             }
         }
     }
@@ -316,7 +316,7 @@ impl FramedSocket {
     pub(crate) fn poll_bodies(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progressed = false;
         loop {
-            while let Some(stream) = self.mux.next_wanted() {
+            while let Some(stream) = self.mux.next_needing_data() {
                 match self.sources.remove(&stream) {
                     Some(SourceState::Idle(body)) => {
                         let (abort, registration) = AbortHandle::new_pair();

@@ -42,7 +42,7 @@ pub enum Purpose {
     Store,
     /// A read on this node is expected soon, so the data stays in the page cache.
     Read,
-    /// The block is already on this disk and is being moved to reclaim space, so it may use the reserve.
+    /// The block is already on this disk and is being moved to reclaim space, so it may use the free space kept by `disk_reserve`.
     Maintenance,
 }
 
@@ -57,7 +57,7 @@ pub struct BlockConfig {
     pub segment_size: u64,
     /// If false, nothing is synced, and a crash may lose acknowledged blocks.
     pub data_fsync: bool,
-    /// Whether `put` verifies the hash of the uncompressed block. Lengths and checksums are handled in either case.
+    /// Whether `put` verifies the hash of the uncompressed block. The size limit and the record's CRC apply regardless.
     pub verify_on_put: bool,
     /// Free space below which a disk counts as full.
     pub disk_reserve: u64,
@@ -66,7 +66,7 @@ pub struct BlockConfig {
     pub max_stored: usize,
     pub reads_per_disk: usize,
     pub writes_per_disk: usize,
-    /// Bytes waiting to be written to one disk.
+    /// The maximum bytes waiting to be written to one disk.
     pub write_queue: usize,
 }
 

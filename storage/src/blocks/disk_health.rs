@@ -1,7 +1,7 @@
 //! Disk health: the state machine that quarantines a failing disk by making it read-only or taking it offline. It does no I/O.
 //!
 //! ```text
-//! Healthy ⇄ Full          free space or the configured capacity crossed the reserve, either way
+//! Healthy ⇄ Full          the space left (on disk or within the configured capacity) falls to / rises above the reserve
 //! Healthy, Full → ReadOnly   configured; a failed sync; a failed write; a read-only file system
 //! any → Failed            missing, or too many consecutive read errors
 //! any but Failed ⇄ Hanging   I/O stops completing / resumes

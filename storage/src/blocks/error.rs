@@ -27,10 +27,10 @@ pub enum BlockError {
     ReadOnly { states: String },
     #[error("{disk}: {action} failed: {error}")]
     Io { disk: String, action: &'static str, kind: io::ErrorKind, error: String },
-    /// This copy is damaged: read another and put it again.
+    /// This copy is corrupt. Repair it from another replica.
     #[error("block {hash} on {disk} is corrupt: {reason}")]
     Corrupt { hash: Hash, disk: String, reason: FormatError },
-    /// This copy is lost: read another and put it again.
+    /// This copy is lost. Restore it from another replica.
     #[error("block {hash} is missing from its recorded location on {disk}")]
     Missing { hash: Hash, disk: String },
     /// The disk was removed from the configuration, or could not be used when the daemon started.

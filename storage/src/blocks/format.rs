@@ -12,10 +12,10 @@
 //! record           header, payload of `length` bytes, zeros up to a multiple of 64
 //! ```
 //!
-//! `fragment` is 0 for a whole block, else the fragment's index plus one. Release 0.2 rejects a fragment's record as an unknown format.
+//! `fragment` is 0 for a whole block, else the erasure-coded fragment's index plus one. Release 0.2 rejects a fragment's record as an unknown format.
 //!
-//! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload says what is
-//! written to the metadata with the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
+//! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload is the metadata writes that belong to
+//! the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
 //!
 //! Zeros between records are preallocated space, or the hole that a deleted block left.
 //!
@@ -153,10 +153,10 @@ pub struct RecordHeader {
     pub hash: Hash,
     pub disk: DiskId,
     pub place: DiskAddress,
-    /// Length of the payload (the envelope) in bytes.
+    /// Length of the payload (for a block, its stored encoding) in bytes.
     pub len: u32,
     pub payload_crc: u32,
-    /// The index of the fragment, if the payload is one.
+    /// The fragment index, if the payload is an erasure-coded fragment.
     pub fragment: Option<u8>,
 }
 

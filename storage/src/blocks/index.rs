@@ -45,7 +45,7 @@ pub struct Location {
     pub place: DiskAddress,
     /// Only a hint for a block in its own file, which may have been replaced by another envelope of the same block.
     pub len: u32,
-    /// The index of the fragment that is stored in place of the whole block. Fragments are always packed.
+    /// The index of the erasure-coded fragment that is stored in place of the whole block. Fragments are always packed.
     pub fragment: Option<u8>,
 }
 

@@ -122,7 +122,7 @@ pub fn inspect(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
     inspect().map_err(|error| error.into_open_error(disk))
 }
 
-/// Moves a directory that this node marked under another cluster secret to the cluster of `identity`, unless it holds blocks.
+/// Rewrites the marker's cluster ID to that of `identity`, if this node initialized the directory for another cluster and it holds no blocks.
 pub fn move_to_cluster(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
     let rewrite = || match load(disk)? {
         Some(marker) if is_movable(disk, &marker, identity)? => {

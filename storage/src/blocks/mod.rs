@@ -93,7 +93,7 @@ struct Inner {
     config: Arc<BlockConfig>,
     identity: Identity,
     disks: RwLock<Disks>,
-    /// How often a partly deleted directory has been reopened under its old disk id.
+    /// How many times a partly deleted directory has been reopened under its old disk id.
     reopened: AtomicU64,
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
@@ -127,7 +127,7 @@ impl BlockStore {
         let mut volumes = Volumes::new();
         let mut absent = Vec::new();
         for DiskConfig { disk, capacity, read_only, known_id } in disks {
-            let may_create = match known_id {
+            let id_if_new = match known_id {
                 Some(id) => Err(format!(
                     "its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?"
                 )),
@@ -135,7 +135,7 @@ impl BlockStore {
                 None => Ok(new_disk_id(&env, &volumes)),
             };
             let path = disk.name();
-            match identify(&*disk, &identity, may_create, known_id)? {
+            match identify(&*disk, &identity, id_if_new, known_id)? {
                 DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
                     absent.push(AbsentDisk { disk, capacity, read_only, id: known_id, path, reason });

@@ -7,10 +7,10 @@
 //! the record alignment. The remains of a torn write stay as dead bytes, which scans skip. Within one run of the process, a batch whose
 //! write failed is overwritten by the next, which is safe because it was never acknowledged.
 //!
-//! **Preallocation.** On a hard disk, a sync after an overwrite takes a quarter of the time of one after an append, because the file
+//! **Preallocation.** On a hard disk, syncing an overwrite is four times as fast as syncing an append, because the file
 //! system has no metadata to update. On such disks (`disk::preallocation`) the writer therefore preallocates by writing zeros. While
-//! idle, it fills up to one segment's length: the rest of the current segment and the start of the next. If that space runs out, it adds
-//! some after small batches. The zeros are not part of the segment, which ends with its last batch, and a clean shutdown truncates them.
+//! idle, it fills up to one segment's length: the rest of the current segment and the start of the next. If that space runs out, it appends more
+//! zeros to a small batch. The zeros are not part of the segment, which ends with its last batch, and a clean shutdown truncates them.
 
 use super::format::{
     HEADER, RecordHeader, SEGMENTS, SegmentHeader, aligned, record_size, segment_number, segment_path,
@@ -32,7 +32,7 @@ pub(super) struct PackQueue<T> {
     has_leader: bool,
 }
 
-/// A block waiting to be packed, with the ticket that acknowledges its put.
+/// A block waiting to be packed, with the completion handle (`ticket`) that acknowledges its put.
 pub(super) struct Pending<T> {
     pub(super) hash: Hash,
     pub(super) payload: Bytes,
@@ -53,7 +53,7 @@ impl<T> Pending<T> {
 const PAGE: usize = 4096;
 /// The bytes preallocated per step while idle, and the minimum preallocated after a batch.
 const PREALLOCATION_STEP: u64 = 4 << 20;
-/// Preallocation after a batch grows with the segment up to this limit, because it costs the same syncs whatever its size.
+/// Preallocation after a batch grows with the segment up to this limit, because a large step needs no more syncs than a small step.
 const MAX_PREALLOCATION_STEP: u64 = 16 << 20;
 /// The preallocated file that becomes the next segment. It is among the temporary files, which every startup removes.
 const SPARE: &str = "tmp/segment";

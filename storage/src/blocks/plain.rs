@@ -82,7 +82,7 @@ struct DirSync {
     finished: Condvar,
 }
 
-/// The sync tickets of one directory. Removed when no caller is waiting.
+/// One directory's sync state, kept while callers wait. Each caller takes a sequence number (ticket) and waits until `last_synced` reaches it.
 #[derive(Default)]
 struct SyncTickets {
     waiting: u64,

@@ -55,7 +55,7 @@ pub struct StoredRedo {
     pub redo: Bytes,
 }
 
-/// An iterator over the redo records on a disk. Blocks its thread. An error is the last item: then records may be missing.
+/// An iterator over the redo records on a disk. Blocks its thread. It stops after an error, so later records may be missed.
 pub struct RedoRecords(Scan);
 
 impl RedoRecords {
@@ -126,7 +126,7 @@ struct Source {
     disk: Arc<dyn Disk>,
     max_stored: usize,
     /// The block store's volume for the disk. `None` in a salvage scan, which runs without a block store.
-    in_use: Option<Arc<Volume>>,
+    store_volume: Option<Arc<Volume>>,
 }
 
 impl From<Arc<Volume>> for Source {
@@ -135,7 +135,7 @@ impl From<Arc<Volume>> for Source {
             id: volume.id,
             disk: volume.disk.clone(),
             max_stored: volume.config.max_stored,
-            in_use: Some(volume),
+            store_volume: Some(volume),
         }
     }
 }
@@ -143,7 +143,7 @@ impl From<Arc<Volume>> for Source {
 struct SegmentScan {
     path: String,
     segment: u32,
-    window: Window,
+    reader: BufferedFile,
     offset: u64,
     /// Where the damage being skipped began, and why.
     damage: Option<(u64, String)>,
@@ -181,7 +181,7 @@ impl Scan {
     /// Scans a whole disk without a block store, for offline extraction. The scan writes nothing, continues past unreadable sectors and
     /// directories, and reads only the names of large blocks.
     pub(crate) fn salvage(disk: Arc<dyn Disk>, id: DiskId) -> Self {
-        let source = Source { id, disk, max_stored: MAX_STORED_BLOCK, in_use: None };
+        let source = Source { id, disk, max_stored: MAX_STORED_BLOCK, store_volume: None };
         let segments = list_segments(&*source.disk).unwrap_or_default();
         // Scan the newest segments first, because blocks that were moved since they were indexed are there.
         let segments = segments
@@ -261,15 +261,15 @@ impl Scan {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
-        let window = Window {
+        let reader = BufferedFile {
             len: file.len()?.min(range.end),
             file,
             start: 0,
             bytes: Vec::new(),
-            skips_errors: volume.in_use.is_none(),
+            skips_errors: volume.store_volume.is_none(),
         };
         let scan =
-            SegmentScan { path, segment, window, offset: range.start, damage: None, previous_block: None };
+            SegmentScan { path, segment, reader, offset: range.start, damage: None, previous_block: None };
         self.work.push_front(Work::Segment(volume, scan));
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Scan {
     /// Advances to the next record of a segment, and requeues the segment if more remain.
     fn segment(&mut self, volume: Source, mut scan: SegmentScan) -> io::Result<()> {
         let disk = volume.id;
-        while scan.offset + (HEADER as u64) <= scan.window.len {
+        while scan.offset + (HEADER as u64) <= scan.reader.len {
             match scan.record(disk, volume.max_stored)? {
                 Ok(ValidRecord { header, redo, next }) => {
                     let RecordHeader { kind, hash, place, len, fragment, .. } = header;
@@ -311,14 +311,14 @@ impl Scan {
                 }
             }
         }
-        scan.offset = scan.window.len;
+        scan.offset = scan.reader.len;
         self.ready.extend(scan.end_damage(disk));
         Ok(())
     }
 
     fn directory(&mut self, volume: &Source, dir: &str) -> io::Result<()> {
         let entries = volume.disk.list(dir)?;
-        let is_writable = volume.in_use.as_ref().is_some_and(|volume| volume.health().accepts_deletions());
+        let is_writable = volume.store_volume.as_ref().is_some_and(|volume| volume.health().accepts_deletions());
         if !entries.is_empty() && is_writable && self.depth != ScanDepth::Names {
             // A killed process may have renamed a file without syncing the directory. Sync it, so that a file that gets an index entry
             // cannot vanish in a power cut. A scan of names only is never used to create index entries.
@@ -382,14 +382,14 @@ fn block_dirs() -> impl Iterator<Item = String> {
 fn first_disk_id(file: Arc<dyn DiskFile>, segment: Option<u32>) -> io::Result<Option<DiskId>> {
     /// The offset of the disk ID in a record header.
     const DISK_ID_OFFSET: usize = 56;
-    let mut window = Window { len: file.len()?, file, start: 0, bytes: Vec::new(), skips_errors: true };
-    if let Ok(header) = SegmentHeader::decode(window.get(0, HEADER)?) {
+    let mut reader = BufferedFile { len: file.len()?, file, start: 0, bytes: Vec::new(), skips_errors: true };
+    if let Ok(header) = SegmentHeader::decode(reader.get(0, HEADER)?) {
         return Ok(Some(header.disk));
     }
-    for offset in (0..segment.map_or(1, |_| window.len)).step_by(HEADER) {
+    for offset in (0..segment.map_or(1, |_| reader.len)).step_by(HEADER) {
         let place = segment
             .map_or(DiskAddress::Plain, |segment| DiskAddress::Packed { segment, offset: offset as u32 });
-        let header = window.get(offset, HEADER)?;
+        let header = reader.get(offset, HEADER)?;
         let claimed = header
             .get(DISK_ID_OFFSET..)
             .and_then(<[u8]>::first_chunk)
@@ -441,7 +441,7 @@ impl SegmentScan {
             return Ok(Err(FormatError::Misplaced));
         };
         let place = DiskAddress::Packed { segment: self.segment, offset };
-        let header = match RecordHeader::decode(self.window.get(self.offset, HEADER)?, disk, place) {
+        let header = match RecordHeader::decode(self.reader.get(self.offset, HEADER)?, disk, place) {
             Ok(header) => header,
             Err(reason) => return Ok(Err(reason)),
         };
@@ -449,7 +449,7 @@ impl SegmentScan {
         if size > max_stored {
             return Ok(Err(FormatError::TooLong { found: size, max: max_stored }));
         }
-        let payload = self.window.get(self.offset + HEADER as u64, size)?;
+        let payload = self.reader.get(self.offset + HEADER as u64, size)?;
         if let Err(reason) = header.check_payload(payload) {
             return Ok(Err(reason));
         }
@@ -468,7 +468,7 @@ impl SegmentScan {
 }
 
 /// A view of a file that is read in large steps.
-struct Window {
+struct BufferedFile {
     file: Arc<dyn DiskFile>,
     len: u64,
     start: u64,
@@ -480,7 +480,7 @@ struct Window {
 /// The size of one read, in bytes.
 const READ_BYTES: usize = 512 << 10;
 
-impl Window {
+impl BufferedFile {
     /// Fills the buffer in small reads, with zeros for those that fail. Returns its length.
     fn read_sectors(&mut self, offset: u64) -> usize {
         const SECTOR: usize = 4096;

@@ -1,6 +1,6 @@
 //! Enforces the disk space limit that a machine's owner (its *host*) has set. All nodes and disks of the machine share the limit.
 //!
-//! Usage is measured every second (`hosting`). In between, each write adds its size, so that a burst cannot overrun the limit.
+//! Usage is measured every second by the `hosting` module. In between, each write adds its size, so that a burst cannot overrun the limit.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUse {
     pub disk: DiskId,
-    /// Its share of the blocks; 0 if it takes none.
+    /// The placement weight; 0 if the disk takes no new blocks.
     pub weight: u64,
     /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
@@ -37,9 +37,9 @@ impl BlockStore {
         let describe = |volume: &Arc<Volume>| {
             let health = volume.health();
             let (writable, readable) = (health.accepts_deletions(), health.accepts_reads());
-            let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
+            let is_nearly_full = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
             let is_low_on_space = health == Health::Full
-                || volume.capacity.is_some_and(is_nearly_used)
+                || volume.capacity.is_some_and(is_nearly_full)
                 || self.space_limit().is_nearly_reached();
             DiskUse { disk: volume.id, weight: volume.weight, writable, readable, is_low_on_space }
         };
@@ -98,7 +98,7 @@ impl BlockStore {
         Err(last.unwrap_or(BlockError::NoSpace))
     }
 
-    /// Whether the file of a location is there and long enough. Blocks its thread; its bytes are not read.
+    /// Whether a location's file exists and is long enough. Does not read the block. Blocks the calling thread.
     pub fn is_present(&self, hash: &Hash, location: &Location) -> Result<bool, BlockError> {
         let volume = self.volume(location)?;
         volume.is_present(hash, location).map_err(|error| BlockError::io(&volume.name, "look up", &error))

@@ -62,7 +62,7 @@ pub(super) struct Usage {
     /// Copies that are kept for recovery points. Also counted in `plain` or in their segments, so that compaction keeps them.
     retained: LiveCounts,
     segments: BTreeMap<u32, Segment>,
-    /// The sum of `segments`. Every write and deletion reads it, and a full disk has tens of thousands of segments.
+    /// The sum of `segments`, cached because every write and deletion reads it, and a full disk has tens of thousands of segments.
     total: Segment,
 }
 

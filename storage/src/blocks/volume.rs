@@ -47,7 +47,7 @@ pub(super) struct Volume {
     pub(super) id: DiskId,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) name: String,
-    /// Capacity in bytes: the share of new blocks this disk gets.
+    /// The placement weight for new blocks: the disk's capacity in bytes.
     pub(super) weight: u64,
     pub(super) capacity: Option<u64>,
     pub(super) read_only: bool,
@@ -81,7 +81,7 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    /// Opens a data directory that is marked as `id`. A disk that fails here is taken offline, not refused.
+    /// Opens a data directory that is marked as `id`. I/O errors affect only the disk's health, so the node still starts.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         id: DiskId,
@@ -337,7 +337,7 @@ impl Volume {
         self.ensure_writable(Purpose::Maintenance)
     }
 
-    /// Reads and verifies a block's envelope.
+    /// Reads and verifies a block's envelope (its stored encoding).
     pub(super) fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let read = match location.place {
             DiskAddress::Plain => self.read_plain(hash),
@@ -383,7 +383,7 @@ impl Volume {
         }
     }
 
-    /// As `read`, for a packed block whose bytes are in memory and whose segment is open; never blocks.
+    /// As `read`, for a packed block whose bytes are in the page cache and whose segment is open; never blocks.
     pub(super) fn read_cached(&self, hash: &Hash, location: &Location) -> Option<Result<Bytes, BlockError>> {
         let DiskAddress::Packed { segment, offset } = location.place else { return None };
         let file = self.segments.lock().get(&segment).cloned()?;
@@ -545,7 +545,7 @@ pub(super) enum DiskProbe {
     Failed(String),
 }
 
-/// Reads the marker of a data directory, or writes one if the directory is new and `may_create` allows it.
+/// Reads the marker of a data directory, or creates it with `id_if_new`. An `Err` there is the reason why no marker may be created.
 pub(super) fn identify(
     disk: &dyn Disk,
     identity: &Identity,
@@ -560,7 +560,7 @@ pub(super) fn identify(
     match marked {
         Ok(id) => Ok(DiskProbe::Marked(id)),
         Err(MarkerFault::Damaged(reason)) => {
-            // Assume that it is the disk last seen at this path. On any other disk, no record would pass verification.
+            // Assume that it is the disk last seen at this path. A wrong guess cannot serve wrong data, because every record includes its disk ID.
             if let Some(id) = known_id {
                 log_corrupt_marker(&disk.name(), &reason);
                 if marker::write(disk, identity, id).is_ok() {

@@ -18,7 +18,7 @@ pub(crate) struct Backlog(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     queued: usize,
-    /// When a block last arrived, or the queue began.
+    /// When a block last arrived, or the queue became non-empty.
     since: Option<Instant>,
     arrived_at: Option<Instant>,
     overdue_at: Option<Instant>,
@@ -71,7 +71,7 @@ impl Backlog {
         if state.arrived_at > Some(began) { state.queued.max(bytes) } else { bytes }
     }
 
-    /// Records that another node had to be asked in place of this one.
+    /// Records that the peer was too slow, so a request had to fall back to another node.
     pub(crate) fn mark_overdue(&self) {
         self.0.lock().overdue_at = Some(Instant::now());
     }

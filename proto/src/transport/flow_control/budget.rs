@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub const MIN_LIMIT: u64 = 32_000;
 /// Unused budget is kept for this long. It must exceed the interval at which gateways report their usage.
 const BURST: Duration = Duration::from_millis(250);
-/// How far small calls may run ahead of the limit, so that they never wait behind blocks.
+/// Small calls may continue this much earlier than the rate limit allows, so that they never wait behind blocks.
 const SMALL_CALL_LEAD: Duration = Duration::from_millis(400);
 /// The longest pause that another process can impose. Peers close a connection that is silent for much longer.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -168,7 +168,7 @@ impl Budget {
         std::mem::take(&mut self.0.lock().unreported)
     }
 
-    /// Charges another process's usage, and returns the pause that it needs.
+    /// Charges another process's usage, and returns how long that process must pause to stay within the limit.
     pub(super) fn add_usage(&self, usage: Usage) -> Duration {
         let (mut state, now) = (self.0.lock(), Instant::now());
         // Cap the resulting pause. The other process may report a large burst from before it loaded the limit.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
 impl Flow {
-    /// Waits until the limit allows these bytes. Uploads yield to clients. Downloads do not, because a client may be waiting for one.
+    /// Waits until the limit allows these bytes. Uploads have repair priority. Downloads have client priority, as a client may be waiting.
     pub async fn admit(&self, direction: Direction, bytes: usize) {
         let priority = match direction {
             Direction::Upload => Priority::Repair,

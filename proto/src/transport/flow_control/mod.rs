@@ -99,7 +99,7 @@ impl Flow {
         self.charged_budgets().iter().any(Budget::is_saturated)
     }
 
-    /// On a gateway: its usage since the last call, for the node on its machine.
+    /// On a gateway: returns the usage since the last call, to be reported to the storage node on the same machine.
     pub(crate) fn take_usage(&self) -> [Usage; 2] {
         self.budgets.each_ref().map(Budget::take_usage)
     }

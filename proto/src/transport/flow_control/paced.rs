@@ -34,7 +34,7 @@ pub(crate) struct Traffic {
     pub(crate) hop: NodeId,
     pub(crate) kind: Kind,
     pub(crate) caller: Role,
-    /// The direction in which answers cross the link.
+    /// The direction in which replies cross the link.
     pub(crate) reply_direction: Direction,
 }
 
@@ -121,7 +121,7 @@ impl Flow {
 }
 
 impl Paced {
-    /// The peer fills the receive buffer at full speed, however slowly it is read, so a download limit must bound it.
+    /// Shrinks the socket's receive buffer under a download limit, because the peer fills the buffer at full speed however slowly it is read.
     fn size_receive_buffer(&mut self) {
         if self.traffic.kind == Kind::Small {
             return;

@@ -9,7 +9,7 @@
 //! ping, pong: number u64     goaway: code u8 | text          (these three with stream 0)
 //! ```
 //!
-//! All numbers are big-endian. A frame's size limit is checked before its payload is buffered.
+//! A *head* is the encoded RPC message. All numbers are big-endian. A frame's size limit is checked before its payload is buffered.
 
 use crate::limits::{FRAME_OVERHEAD, SMALL_FRAME};
 use bytes::buf::Limit;
@@ -66,7 +66,7 @@ pub enum Frame {
         stream: u32,
         request: Request,
     },
-    /// `error`: `head` is an encoded [`crate::error::RpcError`].
+    /// If `error` is set, `head` is an encoded [`crate::error::RpcError`].
     Response {
         stream: u32,
         error: bool,
@@ -141,7 +141,7 @@ impl Decoder {
     pub fn exact_buffer(&mut self) -> Limit<&mut BytesMut> {
         let buffered = self.buffer.len();
         let missing = match self.peek_length() {
-            // `next_frame` has seen the header, and refused what is over the limit.
+            // `next_frame` has already rejected any frame over the limit.
             Some(length) if buffered >= HEADER => (2 * HEADER + length as usize).saturating_sub(buffered),
             _ => HEADER - buffered,
         };

@@ -4,15 +4,15 @@ use super::*;
 use crate::limits::{MAX_DATA_FRAME, MAX_HEAD};
 use proptest::prelude::*;
 
-pub(crate) fn decode_all(bytes: &[u8], cuts: &[usize]) -> Result<Vec<Frame>, FrameError> {
+pub(crate) fn decode_all(bytes: &[u8], chunk_sizes: &[usize]) -> Result<Vec<Frame>, FrameError> {
     let mut decoder = Decoder::new(MAX_HEAD, MAX_DATA_FRAME);
     let mut frames = Vec::new();
     let mut rest = bytes;
-    let mut cuts = cuts.iter().copied().cycle();
+    let mut chunk_sizes = chunk_sizes.iter().copied().cycle();
     while !rest.is_empty() {
-        let cut = cuts.next().unwrap_or(rest.len()).clamp(1, rest.len());
-        decoder.buffer(cut).extend_from_slice(&rest[..cut]);
-        rest = &rest[cut..];
+        let chunk_size = chunk_sizes.next().unwrap_or(rest.len()).clamp(1, rest.len());
+        decoder.buffer(chunk_size).extend_from_slice(&rest[..chunk_size]);
+        rest = &rest[chunk_size..];
         while let Some(frame) = decoder.next_frame()? {
             frames.push(frame);
         }
@@ -21,12 +21,12 @@ pub(crate) fn decode_all(bytes: &[u8], cuts: &[usize]) -> Result<Vec<Frame>, Fra
 }
 
 /// As [`decode_all`], with one allocation per frame.
-fn decode_exactly(mut bytes: &[u8], cut: usize) -> Result<Vec<Frame>, FrameError> {
+fn decode_exactly(mut bytes: &[u8], chunk_size: usize) -> Result<Vec<Frame>, FrameError> {
     let mut decoder = Decoder::new(MAX_HEAD, MAX_DATA_FRAME);
     let mut frames = Vec::new();
     while !bytes.is_empty() {
         let mut buffer = decoder.exact_buffer();
-        let count = buffer.remaining_mut().min(cut).min(bytes.len());
+        let count = buffer.remaining_mut().min(chunk_size).min(bytes.len());
         assert!(count > 0, "the decoder always offers buffer space");
         buffer.put_slice(&bytes[..count]);
         bytes.advance(count);
@@ -99,12 +99,12 @@ proptest! {
     #[test]
     fn any_split_of_the_bytes_gives_the_same_frames(
         frames in proptest::collection::vec(frame(), 0..12),
-        cuts in proptest::collection::vec(1usize..3000, 1..8),
+        chunk_sizes in proptest::collection::vec(1usize..3000, 1..8),
     ) {
         let encoded = encode_all(&frames);
-        prop_assert_eq!(&decode_all(&encoded, &cuts).unwrap(), &frames);
+        prop_assert_eq!(&decode_all(&encoded, &chunk_sizes).unwrap(), &frames);
         prop_assert_eq!(&decode_all(&encoded, &[]).unwrap(), &frames);
-        prop_assert_eq!(&decode_exactly(&encoded, cuts[0]).unwrap(), &frames);
+        prop_assert_eq!(&decode_exactly(&encoded, chunk_sizes[0]).unwrap(), &frames);
     }
 
     #[test]

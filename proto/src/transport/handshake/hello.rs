@@ -1,5 +1,5 @@
 //! The messages of the handshake that follows TLS, without I/O. Both sides simultaneously send a hello with their protocol versions, their
-//! cluster and a proof of membership (by the secret or the roster). Each then sends a verdict on the other's hello.
+//! cluster and a proof of membership (the shared secret, or the roster: the signed member list). Each then sends a verdict on the other's hello.
 //!
 //! ```text
 //! hello:    magic 8 | length u16 | min u16 | max u16 | cluster 16 | role u8 | kind u8
@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"HAYLOFT\n";
 /// Bytes before the fields: magic and length.
-const PREFIX: usize = 10;
+const PREFIX_LEN: usize = 10;
 /// The total size of the fields that the first release sent.
-const FIELDS: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
+const MIN_FIELDS_LEN: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
 /// The first protocol version with signed layouts.
 const SIGNING_PROTOCOL: u16 = 3;
 /// Bytes of a verdict.
@@ -154,8 +154,8 @@ impl Hello {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let length = FIELDS + if self.credential.is_empty() { 0 } else { 2 + self.credential.len() };
-        let mut out = Vec::with_capacity(PREFIX + length);
+        let length = MIN_FIELDS_LEN + if self.credential.is_empty() { 0 } else { 2 + self.credential.len() };
+        let mut out = Vec::with_capacity(PREFIX_LEN + length);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&(length as u16).to_be_bytes());
         out.extend_from_slice(&self.min.to_be_bytes());
@@ -188,12 +188,12 @@ impl Hello {
         if bytes[..magic] != MAGIC[..magic] {
             return Err(Refusal::WrongMagic);
         }
-        let Some(length) = bytes.get(MAGIC.len()..PREFIX) else { return Ok(PREFIX - bytes.len()) };
+        let Some(length) = bytes.get(MAGIC.len()..PREFIX_LEN) else { return Ok(PREFIX_LEN - bytes.len()) };
         let length = usize::from(length[0]) << 8 | usize::from(length[1]);
-        if !(FIELDS..=MAX_HELLO - PREFIX).contains(&length) {
+        if !(MIN_FIELDS_LEN..=MAX_HELLO - PREFIX_LEN).contains(&length) {
             return Err(Refusal::Malformed);
         }
-        Ok((PREFIX + length).saturating_sub(bytes.len()))
+        Ok((PREFIX_LEN + length).saturating_sub(bytes.len()))
     }
 
     /// Decodes a complete hello.
@@ -201,7 +201,7 @@ impl Hello {
         if Self::missing(bytes)? != 0 {
             return Err(Refusal::Malformed);
         }
-        let mut fields = Fields(&bytes[PREFIX..]);
+        let mut fields = Fields(&bytes[PREFIX_LEN..]);
         let (min, max) = (fields.u16()?, fields.u16()?);
         let cluster = ClusterId(fields.take()?);
         let [role, kind] = fields.take()?;
@@ -386,7 +386,7 @@ mod tests {
         let (a, b) = sessions();
         let mut bytes = Hello::new(&member(1), &a, Kind::Small, params()).encode();
         bytes.extend_from_slice(b"more");
-        let length = (FIELDS + 4) as u16;
+        let length = (MIN_FIELDS_LEN + 4) as u16;
         bytes[8..10].copy_from_slice(&length.to_be_bytes());
         assert_eq!(Hello::missing(&bytes), Ok(0));
         assert!(Hello::decode(&bytes).unwrap().evaluate(&member(1), &b, Kind::Small).is_ok());

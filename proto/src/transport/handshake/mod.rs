@@ -47,7 +47,7 @@ impl HandshakeError {
         matches!(self, Self::PeerRefused { .. } | Self::WeRefused { .. })
     }
 
-    /// Whether nothing answered at all, as when a site's internet connection is down. A host whose node has stopped refuses the connection.
+    /// Whether nothing answered at all, as when a site's internet connection is down. A refused connection does not count: the host is up.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() != io::ErrorKind::ConnectionRefused,
@@ -75,7 +75,7 @@ pub(crate) struct Established {
 }
 
 /// Runs the handshake on an outgoing connection.
-pub(crate) async fn dialled(
+pub(crate) async fn client(
     (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
@@ -95,7 +95,7 @@ pub(crate) async fn dialled(
 pub(crate) type Admit<'a> = &'a mut (dyn FnMut() -> Result<(), Refusal> + Send);
 
 /// Runs the handshake on an incoming connection.
-pub(crate) async fn accepted(
+pub(crate) async fn server(
     (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,

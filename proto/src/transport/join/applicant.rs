@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why a machine has not joined.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The request may have been carried out.
+    /// No reply arrived, but the registrar may still have processed the request.
     #[error(
         "cannot reach the cluster at {address}: {reason}. Check that its storage node runs there and that its router forwards \
          that TCP port to it, then run this command again"
@@ -60,7 +60,7 @@ pub struct Application {
     pub probe: Option<Probe>,
 }
 
-/// The result of an admission.
+/// The result of a successful join.
 #[derive(Clone, Debug)]
 pub struct Joined {
     /// The contents to write to the roster file of each daemon on the machine.
@@ -78,22 +78,22 @@ pub struct Applicant {
 }
 
 impl Applicant {
-    /// Asks the registrar about the token, at each of its addresses until one answers. It changes nothing.
+    /// Asks the registrar about the token, at each of its addresses until one answers. The token is not consumed.
     pub async fn inspect(&self) -> Result<Offer, JoinError> {
-        let mut best = None;
+        let mut best_error = None;
         for address in &self.token.addresses {
             match self.inspect_at(address).await {
                 Ok(offer) => return Ok(offer),
-                Err(error @ JoinError::Unreachable { .. }) => _ = best.get_or_insert(error),
+                Err(error @ JoinError::Unreachable { .. }) => _ = best_error.get_or_insert(error),
                 // A private address may lead to another cluster's node, so the other addresses are still tried.
                 Err(
                     error @ (JoinError::Refused(JoinRefusal::Unknown | JoinRefusal::WrongRegistrar)
                     | JoinError::Impostor { .. }),
-                ) => best = Some(error),
+                ) => best_error = Some(error),
                 Err(error) => return Err(error),
             }
         }
-        Err(best.unwrap_or(JoinRefusal::Unknown.into()))
+        Err(best_error.unwrap_or(JoinRefusal::Unknown.into()))
     }
 
     async fn inspect_at(&self, address: &str) -> Result<Offer, JoinError> {

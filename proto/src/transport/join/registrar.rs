@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt as _;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What admitting a machine needs from the rest of the node.
+/// The node's services that a join needs: its clock, its peer list and layout staging.
 #[async_trait]
 pub trait Registrar: Send + Sync {
     /// The cluster's time, in milliseconds since the epoch.
@@ -38,7 +38,7 @@ impl From<TrustError> for JoinRefusal {
 }
 
 /// Serves a join connection. The caller must apply a timeout.
-pub(crate) async fn answer(
+pub(crate) async fn serve(
     env: &Env,
     trust: &Trust,
     registrar: &dyn Registrar,

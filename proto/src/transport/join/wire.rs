@@ -22,7 +22,7 @@ pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) invitation: NodeId,
-    /// The invitation's signature of [`proof_bytes`].
+    /// A signature of [`proof_bytes`] with the invitation's private key, which proves that the sender has the token.
     pub(super) proof: ByteBuf,
     /// `None` only asks about the invitation, and changes nothing.
     pub(super) application: Option<Application>,
@@ -30,11 +30,11 @@ pub(super) struct Request {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Application {
-    /// The admission entry, complete except for the registrar's signature.
+    /// The roster entry that adds the machine, complete except for the registrar's signature.
     pub(super) admission: Entry,
     pub(super) capacity: Option<u64>,
     pub(super) probe: Option<Probe>,
-    /// The role for `capacity`, signed by the node. Empty if it offers none, and `None` from release 0.3.
+    /// The layout role to stage for `capacity`, signed by the joining node. Empty if the node offers no storage; `None` if it runs release 0.3.
     #[serde(default)]
     pub(super) offer: Option<StagedChanges>,
 }
@@ -49,7 +49,7 @@ pub struct Probe {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Reply {
-    /// The whole roster after an admission; before it, only the invitation's credential.
+    /// The roster (the signed member list). If the request had no application, only the entries that prove the invitation valid.
     pub(super) roster: ByteBuf,
     pub(super) peers: Vec<PeerInfo>,
     /// The address from which the registrar saw the connection come.

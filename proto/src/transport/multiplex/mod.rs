@@ -3,15 +3,15 @@
 //!
 //! The side that dialled is the client, and only it starts calls. Guarantees:
 //! - A body's bytes arrive complete and in order, or the stream fails.
-//! - At most the granted window of a body is in flight. Small frames are sent before data frames.
+//! - At most the granted window of a body is in flight. Small frames (every type but data) are sent before data frames.
 //! - Data frames go alternately to the oldest stream and to the one with the least to send. So blocks of one size arrive one after another, a
 //!   small body overtakes them, and none starves. With round-robin, the blocks of a window would all finish together, and the link would be idle
 //!   until the next ones are requested.
 //! - After a protocol [`Violation`] by the peer, the connection must be closed.
-//! - Frames for a stream that has ended are ignored, because the peer may have sent them before it knew.
+//! - Frames for a stream that has ended are ignored, because the peer may have sent them before it learned of the end.
 //!
 //! Flow control is credit-based: a body's window starts at the size advertised in the handshake, and the receiver extends it as the body is
-//! read. Incoming bodies share the connection's budget, so one alone can fill a link with a high bandwidth-delay product, and many together
+//! read. Incoming bodies share the connection's budget, so a single body can fill a link with a high bandwidth-delay product, and many together
 //! cannot exhaust memory.
 
 use crate::limits::MAX_WAITING_PONGS;
@@ -237,7 +237,7 @@ impl Multiplexer {
     }
 
     /// The next stream whose send queue is empty. It needs more data, or its end, from [`Multiplexer::push_data`].
-    pub fn next_wanted(&mut self) -> Option<u32> {
+    pub fn next_needing_data(&mut self) -> Option<u32> {
         while let Some(stream) = self.needs_data.pop_front() {
             if self.streams.get(&stream).is_some_and(|s| s.outgoing.is_some()) {
                 return Some(stream);
@@ -262,7 +262,7 @@ impl Multiplexer {
         }
     }
 
-    /// Acknowledges incoming bytes with a window update of zero. Every release accepts that for any stream that was opened.
+    /// Acknowledges incoming bytes with a window update of zero. This is backward compatible: every release accepts it, even for a closed stream.
     pub fn acknowledge(&mut self) {
         if self.last_stream > 0 {
             self.push_small(Frame::Credit { stream: self.last_stream, bytes: 0 });
@@ -286,12 +286,12 @@ impl Multiplexer {
             Frame::Credit { stream, bytes } => self.receive_credit(stream, bytes).map(|()| None),
             Frame::Cancel { stream } => {
                 self.require_end(End::Server, "cancel", stream)?;
-                self.was_opened(stream, "cancel")?;
+                self.require_opened(stream, "cancel")?;
                 Ok(self.remove(stream).then_some(Event::Cancelled { stream }))
             }
             Frame::Fail { stream, reason } => {
                 self.require_end(End::Client, "fail", stream)?;
-                self.was_opened(stream, "fail")?;
+                self.require_opened(stream, "fail")?;
                 match self.streams.get(&stream) {
                     Some(state) if state.incoming.is_none() => Err(Violation::Unexpected("fail", stream)),
                     Some(_) => {
@@ -336,7 +336,7 @@ impl Multiplexer {
         head: Bytes,
     ) -> Result<Option<Event>, Violation> {
         self.require_end(End::Client, "response", stream)?;
-        self.was_opened(stream, "response")?;
+        self.require_opened(stream, "response")?;
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(None) };
         if std::mem::replace(&mut state.answered, true) {
             return Err(Violation::Unexpected("response", stream));
@@ -350,7 +350,7 @@ impl Multiplexer {
     }
 
     fn receive_data(&mut self, stream: u32, end: bool, bytes: Bytes) -> Result<Option<Event>, Violation> {
-        self.was_opened(stream, "data")?;
+        self.require_opened(stream, "data")?;
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(None) };
         let Some(body) = state.incoming.as_mut() else {
             return Err(Violation::Unexpected("data", stream));
@@ -378,7 +378,7 @@ impl Multiplexer {
     }
 
     fn receive_credit(&mut self, stream: u32, bytes: u32) -> Result<(), Violation> {
-        self.was_opened(stream, "credit")?;
+        self.require_opened(stream, "credit")?;
         let Some(body) = self.streams.get_mut(&stream).and_then(|s| s.outgoing.as_mut()) else {
             return Ok(());
         };
@@ -496,7 +496,7 @@ impl Multiplexer {
         if self.end == end { Ok(()) } else { Err(Violation::Unexpected(what, stream)) }
     }
 
-    fn was_opened(&self, stream: u32, what: &'static str) -> Result<(), Violation> {
+    fn require_opened(&self, stream: u32, what: &'static str) -> Result<(), Violation> {
         if stream <= self.last_stream { Ok(()) } else { Err(Violation::Unexpected(what, stream)) }
     }
 }

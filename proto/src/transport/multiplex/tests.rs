@@ -36,7 +36,7 @@ fn deliver_frames(from: &mut Multiplexer, to: &mut Multiplexer, count: usize) ->
 
 /// A body that is sent on one stream, and what was received of it.
 #[derive(Default)]
-struct Flow {
+struct TestBody {
     chunks: VecDeque<Bytes>,
     sent: Vec<u8>,
     received: Vec<u8>,
@@ -44,7 +44,7 @@ struct Flow {
     ended: bool,
 }
 
-impl Flow {
+impl TestBody {
     fn new(sizes: &[usize], seed: u8) -> Self {
         let mut byte = seed;
         let mut chunks = VecDeque::new();
@@ -89,17 +89,17 @@ proptest! {
         for (i, (sizes_up, sizes_down, known)) in bodies.iter().enumerate() {
             let length = known.then(|| sizes_up.iter().sum::<usize>() as u64);
             let stream = client.open(request(Some(BodyHeader(length))));
-            up.insert(stream, Flow::new(sizes_up, i as u8));
-            down.insert(stream, Flow::new(sizes_down, 100 + i as u8));
+            up.insert(stream, TestBody::new(sizes_up, i as u8));
+            down.insert(stream, TestBody::new(sizes_down, 100 + i as u8));
         }
         // Random steps first, then all in turn until nothing is left to do.
-        let closing = (0..20_000).map(|i| (i as u8 % 6, 3));
-        for (step, count) in steps.into_iter().chain(closing) {
+        let round_robin_steps = (0..20_000).map(|i| (i as u8 % 6, 3));
+        for (step, count) in steps.into_iter().chain(round_robin_steps) {
             match step {
-                0 => if let Some(stream) = client.next_wanted() {
+                0 => if let Some(stream) = client.next_needing_data() {
                     up.get_mut(&stream).unwrap().push_to(&mut client, stream);
                 },
-                1 => if let Some(stream) = server.next_wanted() {
+                1 => if let Some(stream) = server.next_needing_data() {
                     down.get_mut(&stream).unwrap().push_to(&mut server, stream);
                 },
                 2 => for event in deliver_frames(&mut client, &mut server, count) {
@@ -162,7 +162,7 @@ proptest! {
 fn no_more_than_the_window_is_sent_without_an_update() {
     let mut client = Multiplexer::new(End::Client, settings(100, 30));
     let stream = client.open(request(Some(BodyHeader(None))));
-    assert_eq!(client.next_wanted(), Some(stream));
+    assert_eq!(client.next_needing_data(), Some(stream));
     client.push_data(stream, vec![0; 1000].into(), true);
     let sent: usize = frames_of(&mut client)
         .iter()

@@ -18,7 +18,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex, mpsc};
 
-/// Yields the connections that were opened for callers at bridges.
+/// Hands the connections that this node has opened to bridges to its RPC server, as if they were inbound.
 pub(super) struct CallbackListener(pub(super) Mutex<mpsc::UnboundedReceiver<Accepted>>);
 
 #[async_trait]

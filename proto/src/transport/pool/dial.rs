@@ -41,8 +41,8 @@ struct Candidate {
 }
 
 impl Inner {
-    /// Connects to `peer`, racing a direct attempt against bridged ones. `on_lost` is called as soon as the kind of route that worked last time
-    /// fails, so that waiting calls can fail without waiting for the other kind.
+    /// Connects to `peer`, racing a direct attempt against bridged ones. `on_lost` is called as soon as the previously working route type (direct or
+    /// bridged) fails, so that queued calls fail fast while the other type is still tried.
     pub(super) async fn connect(
         &self,
         peer: &Peer,
@@ -206,7 +206,7 @@ impl Inner {
         Ok((established, Route::Via(bridge.id)))
     }
 
-    /// The bridges to try: the last one that worked, then the nearest. In a large cluster the final one is random, so all are tried eventually.
+    /// The bridges to try: the most recently used, then the nearest. If there are too many, one is picked at random, so all are tried eventually.
     fn candidates(&self, target: &Peer) -> Vec<Candidate> {
         let last = target.route.lock().as_ref().and_then(Route::bridge);
         let now = self.env.now();
@@ -272,7 +272,7 @@ impl Inner {
         expect: Option<NodeId>,
         kind: Kind,
     ) -> Result<Established, HandshakeError> {
-        handshake::dialled((stream, socket_kind), &*self.secure, &self.member, expect, kind, &self.limits)
+        handshake::client((stream, socket_kind), &*self.secure, &self.member, expect, kind, &self.limits)
             .await
     }
 }

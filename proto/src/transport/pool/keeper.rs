@@ -96,7 +96,7 @@ impl ConnectionKeeper {
     /// Serves calls over a connection until it ends or a shorter route is found. Calls in flight on a replaced connection finish.
     async fn use_connection(&self, (established, route): Connected) -> Next {
         let Some(pool) = self.pool.upgrade() else { return Next::Stop };
-        self.peer.meter.set_local(established.socket_kind == SocketKind::LocalSocket);
+        self.peer.meter.set_colocated(established.socket_kind == SocketKind::LocalSocket);
         let (connection, end) =
             client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
         if self.kind == Kind::Bulk && pool.warms_up() {
@@ -112,7 +112,7 @@ impl ConnectionKeeper {
             return Next::Stop;
         }
         let trust = pool.member.trust.clone();
-        let polls = self.kind == Kind::Small
+        let should_poll = self.kind == Kind::Small
             && pool.callbacks.get().is_some()
             && connection.protocol() >= BRIDGE_PROTOCOL;
         let bridge = route.bridge().filter(|bridge| *bridge != pool.secure.local_id());
@@ -136,12 +136,12 @@ impl ConnectionKeeper {
                 self.reconnect_as(State::Connecting)
             }
             close_reason = end => self.on_close(close_reason),
-            shorter = self.maintain(&connection, &route, polls) => Next::Switch(shorter.into()),
+            shorter = self.maintain(&connection, &route, should_poll) => Next::Switch(shorter.into()),
             () = self.release_when_idle(&on_demand, idle) => Next::Stop,
         }
     }
 
-    /// Returns once it has marked the connection as unused. Calls that still run keep it open until they finish.
+    /// Waits until an on-demand connection has had no new call for `idle`, then marks it unused. Calls in flight keep it open until they finish.
     async fn release_when_idle(&self, on_demand: &Watched<bool>, idle: Duration) {
         let slot = self.peer.slot(self.kind);
         loop {
@@ -174,10 +174,11 @@ impl ConnectionKeeper {
         self.peer.retry.notify_waiters();
     }
 
-    /// Polls for callers on a direct connection. On a bridged one, looks for a shorter route and returns it.
-    async fn maintain(&self, connection: &ConnectionHandle, route: &Route, polls: bool) -> Connected {
+    /// On a direct connection, long-should_poll the peer for connections to relay to this node. On a bridged connection, finds and returns a shorter
+    /// route.
+    async fn maintain(&self, connection: &ConnectionHandle, route: &Route, should_poll: bool) -> Connected {
         match route {
-            Route::Direct(endpoint) if polls => {
+            Route::Direct(endpoint) if should_poll => {
                 match await_callers(&self.pool, self.peer.id, connection, endpoint).await {}
             }
             Route::Direct(_) => {}

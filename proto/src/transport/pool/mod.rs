@@ -115,7 +115,7 @@ impl Pool {
         &self.inner.bridge
     }
 
-    /// Makes this node callable through the nodes that it dials from now on. Only the first call has an effect.
+    /// Returns a listener for relayed connections: every node dialled from now on may act as a bridge. Only the first call has an effect.
     pub fn listen_at_bridges(&self) -> Box<dyn Listener> {
         let (sender, receiver) = mpsc::unbounded_channel();
         let _ = self.inner.callbacks.set(sender);
@@ -133,7 +133,7 @@ impl Pool {
     }
 
     /// Where a peer can be reached: `host:port`, tried in this order with a short stagger. Names are
-    /// resolved at every attempt. A waiting attempt to reconnect starts at once if they changed.
+    /// resolved at every attempt. Changing the addresses interrupts the reconnect back-off.
     pub fn set_addresses(&self, id: NodeId, addresses: Vec<String>) {
         let peer = self.peer_or_new(id);
         let mut known = peer.addresses.lock();
@@ -181,7 +181,7 @@ impl Pool {
         PeerStats { connected: stats.connected || self.inner.is_undialled(peer), ..stats }
     }
 
-    /// A peer's measurements. They are empty for an unknown one.
+    /// A peer's statistics collector, or an empty collector if the peer is unknown.
     pub(crate) fn meter(&self, id: NodeId) -> Arc<PeerMeter> {
         self.peer(id).map(|peer| peer.meter.clone()).unwrap_or_default()
     }
@@ -268,7 +268,7 @@ impl Pool {
     pub(crate) async fn await_reconnect(&self, nodes: &[NodeId], since: Instant) -> bool {
         let mut peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         loop {
-            // Sleep first, so that the keeper has recorded the loss.
+            // Sleep first, so that the connection's reconnect task has recorded the loss.
             tokio::time::sleep(self.inner.limits.back_off.first).await;
             peers.retain(|peer| {
                 peer.lost_at.lock().is_some_and(|at| at >= since && at.elapsed() < RECONNECT_GRACE)
@@ -395,7 +395,7 @@ impl Inner {
         peer.untried.load(Ordering::SeqCst) && self.on_demand.get()
     }
 
-    /// Marks a connection as used. Bulk calls hold the small connection too, because its state tells whether the peer is down.
+    /// Marks a connection as used. Bulk calls keep the small connection open too, because its state tells whether the peer is down.
     fn keep_connected(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
         if self.on_demand.get() {
             peer.slot(kind).used.store(true, Ordering::SeqCst);

@@ -52,7 +52,7 @@ pub(super) enum State {
 /// One of a peer's two connections: one carries small calls, and the other bulk data.
 pub(super) struct Slot {
     pub(super) state: Watched<State>,
-    /// Whether the connection was asked for since its keeper last checked.
+    /// Whether the connection was used since the last idle check.
     pub(super) used: AtomicBool,
 }
 
@@ -70,7 +70,7 @@ pub(super) struct Peer {
     pub(super) untried: AtomicBool,
     /// When the small connection was last dialled on demand.
     pub(super) dialled_at: Mutex<Option<Duration>>,
-    /// When the bulk connection was lost. `None` once the peer's host has refused a new one.
+    /// When the bulk connection was lost. Cleared when a reconnect fails for a reason other than a network outage, such as a refusal.
     pub(super) lost_at: Mutex<Option<Instant>>,
 }
 

@@ -47,7 +47,7 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    /// Whether bulk connections are opened and warmed up in advance. Only gateways do that, because clients wait for what they send.
+    /// Whether bulk connections are opened and warmed up in advance. Only gateways do that, because their transfers add to S3 request latency.
     pub(super) fn warms_up(&self) -> bool {
         self.member.role == Role::Gateway && self.limits.padding > 0
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The method number of padding, above those of all messages. The transport replies itself, once it has read the body.
+/// The reserved RPC method number for padding. The transport discards the body and replies, without calling the handler.
 pub(crate) const PADDING: u16 = u16::MAX;
 /// Below this round trip no warm-up is needed, because TCP ramps up quickly.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(3);
@@ -44,7 +44,7 @@ impl Bursts {
     const INITIAL: Self = Self { bytes: FIRST_BURST_BYTES, rate: 0.0 };
 
     /// Records the duration of a burst. Returns whether a longer one may still raise the throughput.
-    fn arrived(&mut self, took: Duration) -> bool {
+    fn record_and_grow(&mut self, took: Duration) -> bool {
         let before = self.rate;
         self.rate = self.bytes as f64 / took.as_secs_f64().max(1e-6);
         self.bytes *= 2;
@@ -70,7 +70,7 @@ pub(crate) async fn run(env: Env, connection: ConnectionHandle, budget: Arc<Atom
     while bursts.bytes <= MAX_BURST_BYTES
         && try_spend(bursts.bytes)
         && let Some(took) = timed(bursts.bytes).await
-        && bursts.arrived(took)
+        && bursts.record_and_grow(took)
     {}
 }
 
@@ -106,7 +106,7 @@ mod tests {
         let mut total = 0;
         while bursts.bytes <= MAX_BURST_BYTES {
             total += bursts.bytes;
-            if !bursts.arrived(round_trip + Duration::from_secs_f64(bursts.bytes as f64 / rate)) {
+            if !bursts.record_and_grow(round_trip + Duration::from_secs_f64(bursts.bytes as f64 / rate)) {
                 break;
             }
         }

@@ -5,8 +5,8 @@
 //! beyond the last record by then, so they take turns:
 //!
 //! ```text
-//! dialled    handshake …                   | waits        | TLS ends, one bare byte | …
-//! accepted             … handshake, one byte | TLS ends, waits                      | …
+//! dialled    handshake …                   | waits        | TLS ends, one plain byte | …
+//! accepted             … handshake, one byte | TLS ends, waits                       | …
 //! ```
 
 use super::{Secure, SecureError, Secured, SocketKind};
@@ -30,7 +30,7 @@ const ED25519_SPKI: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-hayloft-rpc-v1";
 /// The byte with which each side marks the end of TLS.
 const END_OF_TLS: u8 = b'.';
-/// The size of the TLS send buffer. This much of a block goes out in one write, which wakes the reader once. The default is a quarter of it.
+/// The size of the TLS send buffer. It is four times rustls's default, so that a block takes fewer writes and wakes the reader less often.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// [`Secure`] with rustls.

@@ -140,7 +140,7 @@ impl ServerConnection<'_> {
                 break;
             }
             progressed |= self.socket.poll_write(cx)?;
-            self.sweep();
+            self.remove_finished();
             let is_drained = self.socket.mux.streams() == 0 && self.socket.is_flushed();
             if self.must_close || (self.stopping && is_drained) {
                 return Err(CloseReason::Done);
@@ -155,7 +155,7 @@ impl ServerConnection<'_> {
     }
 
     /// Removes the calls that have completed or were cancelled.
-    fn sweep(&mut self) {
+    fn remove_finished(&mut self) {
         while let Some(stream) = self.socket.mux.next_finished() {
             self.calls.remove(&stream);
             self.socket.drop_body(stream);
@@ -228,7 +228,7 @@ impl ServerConnection<'_> {
                     tracing::warn!(peer = %self.peer, reason, "the peer is closing the connection, reporting a protocol violation by this node");
                 }
             }
-            // `sweep` drops a cancelled call; the others occur on the client side only.
+            // `remove_finished` drops a cancelled call; the others occur on the client side only.
             Event::Cancelled { .. } | Event::Response { .. } | Event::Failed { .. } => {}
         }
     }

@@ -137,7 +137,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
         permit.as_ref().map(|_| ()).ok_or(Refusal::TooManyConnections)
     };
     let Shared { secure, member, limits, .. } = &*shared;
-    let established = handshake::accepted((stream, socket_kind), &**secure, member, limits, &mut admit).await;
+    let established = handshake::server((stream, socket_kind), &**secure, member, limits, &mut admit).await;
     drop(handshake_permit);
     let mut established = match established {
         Ok(established) => established,
@@ -185,7 +185,7 @@ async fn serve_join(shared: &Shared, stream: BoxStream, from: &str) -> Result<()
     let exchange = async {
         let secured =
             shared.secure.server(stream, SocketKind::Network).await.map_err(|error| error.to_string())?;
-        let outcome = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
+        let outcome = join::serve(&shared.env, &shared.member.trust, registrar, secured, from).await;
         outcome.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
     };
     let result =

@@ -21,7 +21,7 @@ const SMALL_BYTES: usize = 128 << 10;
 const MAX_TRANSFER_BYTES: usize = 20 << 20;
 /// The maximum number of blocks in flight per transfer, however small they are. Each is a call to a node.
 const MAX_TRANSFER_BLOCKS: usize = 32;
-/// A transfer's allowance, in bandwidth-delay products. While the allowance limits the rate, it doubles with each round trip.
+/// A transfer's allowance, in bandwidth-delay products. As in TCP slow start, the allowance doubles each round trip until the link is full.
 const GAIN: f64 = 2.0;
 /// Below this round-trip time, a transfer is limited to its minimum number of blocks.
 const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
@@ -157,7 +157,7 @@ impl Drop for InFlight<'_> {
 }
 
 /// Limits how many blocks one upload or download offers to a [`Window`]. A transfer is only refused while it has blocks in flight, and tries
-/// again when one arrives.
+/// again when one of those blocks is delivered.
 pub struct Transfer {
     window: Arc<Window>,
     min_blocks: usize,
@@ -171,7 +171,7 @@ impl Transfer {
         Self { window: window.clone(), min_blocks, round_trip: None }
     }
 
-    /// Records the round trip of a block that starts, as [`crate::quorum::distance::round_trip`] gives it.
+    /// Records the round-trip time to the next block's nodes, from [`crate::quorum::distance::round_trip`].
     pub fn record_round_trip(&mut self, round_trip: Option<Duration>) {
         self.round_trip = self.round_trip.max(round_trip);
     }

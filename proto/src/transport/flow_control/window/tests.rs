@@ -101,8 +101,8 @@ async fn links_of_any_rate_are_filled_with_a_short_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_links_and_lans_keep_the_minimum() {
-    let bloated = (TEN_MEGABIT, Duration::from_secs(3));
-    for (rate, round_trip) in [(TEN_MEGABIT, ms(100)), bloated, (10.0 * GIGABIT, ms(2)), (3e9, ms(0))] {
+    let bufferbloat = (TEN_MEGABIT, Duration::from_secs(3));
+    for (rate, round_trip) in [(TEN_MEGABIT, ms(100)), bufferbloat, (10.0 * GIGABIT, ms(2)), (3e9, ms(0))] {
         let outcome = Link::new(rate, round_trip).transfer(200).await;
         assert_eq!(outcome.max_in_flight, MIN_BLOCKS, "{rate} {round_trip:?}");
     }
