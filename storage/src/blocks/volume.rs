@@ -549,10 +549,10 @@ pub(super) enum DiskProbe {
 pub(super) fn identify(
     disk: &dyn Disk,
     identity: &Identity,
-    may_create: Result<DiskId, String>,
+    id_if_new: Result<DiskId, String>,
     known_id: Option<DiskId>,
 ) -> Result<DiskProbe, super::error::OpenError> {
-    let marked = marker::read(disk, identity).and_then(|found| match (found, may_create) {
+    let marked = marker::read(disk, identity).and_then(|found| match (found, id_if_new) {
         (Some(id), _) => Ok(id),
         (None, Err(reason)) => Err(MarkerFault::Failed(reason)),
         (None, Ok(id)) => marker::create(disk, identity, id).map(|()| id),
