@@ -109,9 +109,9 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let result = match &arguments.command {
             None => {
-                let lines = telemetry.log_filter_handle();
-                let newest = loaded.follow(&env, move |log| lines.change(log));
-                process::run(newest, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
+                let log_filter = telemetry.log_filter_handle();
+                let live_config = loaded.follow(&env, move |log| log_filter.change(log));
+                process::run(live_config, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
             }
             Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
             Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),

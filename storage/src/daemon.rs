@@ -461,7 +461,7 @@ pub async fn force_new_cluster(
     Ok((loss, Some(store.force_single_node_layout(PlantedBugs::default()).await?)))
 }
 
-/// Opens the metadata of a node that must not run meanwhile.
+/// Opens the metadata of a stopped node.
 pub(crate) fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
     let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
     let engine = open_engine(config, &owner).context("cannot open the metadata; is the node stopped?")?;

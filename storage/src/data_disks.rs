@@ -125,7 +125,7 @@ pub async fn open(
 }
 
 /// Indexes the disks that the metadata has no record of, such as one that was not mounted during a rebuild. Compaction and the block scan would
-/// otherwise erase them. Readable entries stay as they are.
+/// otherwise erase them. Index entries that already point to a readable disk are kept.
 fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Result<(), MetaError> {
     let unknown = &store.readable_disks() - &known_disks(engine)?;
     let before = EngineIndex(engine.snapshot());
@@ -228,7 +228,7 @@ pub fn load_known_ids(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result
     Ok(disks)
 }
 
-/// Records which disk is at which path. A recorded disk counts as indexed, so one that is offline is left out.
+/// Records which disk is at which path. A recorded disk counts as indexed, so offline disks are not recorded.
 pub(crate) fn record_paths(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
@@ -242,7 +242,7 @@ pub(crate) fn record_paths(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(
 }
 
 /// Forgets which disk was known at `path`, so that an empty directory there is taken for a new disk. Returns that disk.
-/// The node must not run.
+/// The node must be stopped.
 pub fn accept(engine: &dyn Engine, path: &Path) -> Result<Option<DiskId>, MetaError> {
     let known = known_at(engine, path)?;
     let Some(&(_, id)) = known.first() else { return Ok(None) };
@@ -269,7 +269,7 @@ pub async fn rebuild_stopped(
 /// What a rebuild of the index found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rebuilt {
-    /// Blocks found, each once, and their bytes.
+    /// The number of distinct blocks found, and their total size.
     pub blocks: u64,
     pub bytes: u64,
     /// Additional copies of the same blocks: deleted and put again, or moved, and not compacted yet.
@@ -293,7 +293,7 @@ pub fn rebuild(
     // Mark the index as incomplete, so that the next start repeats an interrupted rebuild.
     engine.commit(Batch::of_delete(Space::Node, INDEX_KEY), true)?;
     let retained = retained_fragments(&**engine)?;
-    let mut rebuilt = Rebuilt { dropped: drop_scanned(&**engine, store)?, ..Rebuilt::default() };
+    let mut rebuilt = Rebuilt { dropped: clear_entries_before_scan(&**engine, store)?, ..Rebuilt::default() };
     index_all(&**engine, store.scan(ScanDepth::Headers), &retained, &mut rebuilt, progress)?;
     // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
     let has_lost_references = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
@@ -330,7 +330,7 @@ fn retained_fragments(engine: &dyn Engine) -> Result<Fragments, MetaError> {
 }
 
 /// Removes the entries of disks that are about to be scanned, and entries that cannot be decoded.
-fn drop_scanned(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
+fn clear_entries_before_scan(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
     let mut dropped = 0;
     for space in COPY_SPACES {
         let mut from = Some(Vec::new());

@@ -29,7 +29,7 @@ pub(crate) const HOLDINGS_KEY: &[u8] = b"partitions";
 const INCARNATION_KEY: &[u8] = b"incarnation";
 const ROUNDS_KEY: &[u8] = b"collection rounds";
 
-/// After a rollback, a node advances its garbage collection round by this much, so that a peer returning later cannot trigger a second resync.
+/// Added to a node's GC round after a rollback. The round then exceeds any that an offline peer has recorded, so the rollback is detected only once.
 const SKIPPED_ROUNDS: u64 = 1 << 32;
 
 /// The latest known collection round of each node. A node increments this counter before tombstones are garbage collected, so a node that is behind
@@ -240,16 +240,16 @@ impl LayoutStore {
 
     /// Layout consensus, phase 1 (prepare).
     pub async fn prepare(&self, epoch: u64, ballot: Ballot) -> Result<PrepareReply, MetaError> {
-        self.change(|register| register.prepare(epoch, ballot)).await
+        self.update_register(|register| register.prepare(epoch, ballot)).await
     }
 
     /// Layout consensus, phase 2 (accept).
     pub async fn accept(&self, ballot: Ballot, layout: &ActiveLayout) -> Result<AcceptReply, MetaError> {
-        self.change(|register| register.accept(ballot, layout)).await
+        self.update_register(|register| register.accept(ballot, layout)).await
     }
 
     /// Applies `step` to the consensus register, and stores the register durably if it changed.
-    async fn change<T>(&self, step: impl FnOnce(&mut LayoutRegister) -> T) -> Result<T, MetaError> {
+    async fn update_register<T>(&self, step: impl FnOnce(&mut LayoutRegister) -> T) -> Result<T, MetaError> {
         let mut persisted = self.persisted.lock().await;
         let mut register = persisted.register.clone();
         let result = step(&mut register);

@@ -1,4 +1,4 @@
-//! The leases by which gateways divide the delivery of change feeds. They are kept in memory, so renewing one wakes no disk.
+//! Leases that decide which gateway delivers each shard of a change feed. They are kept in memory, so renewals cause no disk I/O.
 
 use hayloft_proto::message::feed::{LEASE_TTL, LeaseAction, LeaseState, Shard, UseLease};
 use parking_lot::Mutex;

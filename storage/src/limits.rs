@@ -36,9 +36,9 @@ pub const MAX_WAITING_PUTS: usize = 4096;
 pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
 /// Read errors in a row after which a disk is taken offline.
 pub const MAX_READ_ERRORS: u32 = 16;
-/// A disk becomes read-only after this many consecutive write failures that cannot be attributed to it.
+/// A disk becomes read-only after this many consecutive write failures whose errors do not clearly indicate a disk fault.
 pub const MAX_UNEXPLAINED_WRITE_ERRORS: u32 = 16;
-/// A disk counts as hanging after this many consecutive health checks were due while an earlier one had not returned.
+/// A disk counts as hung once a health check has been stuck for this many check intervals.
 pub const MAX_MISSED_CHECKS: u32 = 8;
 /// Blocks up to this uncompressed size are verified inline, larger ones on a blocking thread.
 pub const INLINE_CHECK: u64 = 64 << 10;

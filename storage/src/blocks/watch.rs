@@ -61,7 +61,7 @@ impl BlockStore {
         .await
     }
 
-    /// Detects disks that were filled, freed, unmounted or deleted externally. Skips those that are being checked, and waits at most `CHECK_TIMEOUT`.
+    /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.
     pub(super) async fn check_disks(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
         let checks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
@@ -115,7 +115,7 @@ impl BlockStore {
     }
 
     /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
-    /// system that is still mounted. Those in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
+    /// system that is still mounted. Disks in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
     pub fn reopen_missing_disks(
         &self,
         returned: Vec<ReturnedDisk>,

@@ -21,7 +21,7 @@ pub(super) struct IndexChanges {
 
 impl IndexChanges {
     /// Collects the index changes in `batch`. With `is_retaining`, also adds a retained-copy entry to the batch for each copy that is removed, or
-    /// is replaced by one that does not contain it, such as a fragment.
+    /// is replaced by a copy that lacks some of its data, such as a fragment.
     pub(super) fn collect(
         before: &dyn View,
         batch: &mut Batch,
@@ -65,7 +65,7 @@ impl IndexChanges {
     }
 }
 
-/// Points the entry of a retained copy at `from` to `to`, or removes it. Returns whether there was one.
+/// Changes a retained copy's location from `from` to `to`, or removes its entry if `to` is `None`. Returns whether the entry existed.
 pub(super) fn relocate_retained(
     overlay: &mut Overlay<'_>,
     block: Hash,

@@ -80,11 +80,11 @@ pub(super) enum Step {
         table: TableId,
         keys: Vec<Bytes>,
     },
-    /// The phases of a conditional write.
+    /// The Paxos phases of a conditional write.
     Prepare(Box<PrepareRow>),
     Accept(Box<AcceptRow>),
     ReleasePromises(Box<ReleasePromises>),
-    /// Adopt another replica's promises; delete promises that are unchanged and no longer needed.
+    /// Adopt another replica's Paxos promises.
     Adopt(Vec<(Bytes, Bytes)>),
     ForgetPromises(Vec<(Bytes, Bytes)>),
     /// Delete events of change feeds, by their stored keys.
@@ -121,7 +121,7 @@ impl Job {
         Self { step: Some(step), ..Self::new(WriteMode::Merge, Vec::new(), Batch::new()) }
     }
 
-    /// Commits a stored block: its references, its index entry, and optionally the rows of the object that consists of it. If this node
+    /// Commits a stored block: its references, its index entry, and optionally the rows of its single-block object. If this node
     /// holds a tombstone for one of the references, nothing is written, and [`Outcome::refused`] lists the block.
     pub fn block(request: WriteRows, index: Batch) -> Self {
         Self { refuse_deleted: true, entries: index, ..Self::rows(request) }

@@ -56,7 +56,7 @@ impl Writer {
             results.push(self.apply(&mut overlay, job));
             callers.push((result_sender, permit));
         }
-        let written = self.k2v.assign_positions(&*self.engine, &mut overlay).and_then(|numbered| {
+        let written = self.k2v.assign_positions(&*self.engine, &mut overlay).and_then(|sequenced| {
             let mut batch = overlay.into_batch();
             let affected = self.watchers.affected(&batch);
             let observer = self.index_observer.as_deref();
@@ -72,7 +72,7 @@ impl Writer {
             for watchers in affected {
                 watchers.send_replace(());
             }
-            self.k2v.committed(&numbered);
+            self.k2v.committed(&sequenced);
             Ok(())
         });
         let mut stats = self.stats.lock();
@@ -102,7 +102,7 @@ impl Writer {
         if job.epoch.is_some_and(|epoch| epoch != (self.epoch)()) {
             return Err(CommitError::StaleEpoch);
         }
-        let feed = self.feed_marks(overlay, &job)?;
+        let feed = self.feed_watermarks(overlay, &job)?;
         overlay.requested_at(job.request_ms);
         let applied = self.tables.apply(overlay, job.mode, &job.rows, self.now_ms)?;
         let mut outcome = Outcome { rows: applied.outcomes, feed, ..Outcome::default() };
@@ -126,13 +126,13 @@ impl Writer {
 
     /// Reads the watermarks of the job's change feed. A gateway of a release without change feeds gets none, because it cannot decode them. Its
     /// writes are refused while the feed is open, because it would acknowledge them without recording an event.
-    fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Watermarks, TablesError> {
+    fn feed_watermarks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Watermarks, TablesError> {
         let Some(feed) = &job.feed else { return Ok(Watermarks::default()) };
-        let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
-        if feed.is_sender_old && marks.is_open() {
+        let watermarks = self.tables.feed_marks(overlay, &feed.partition_key)?;
+        if feed.is_sender_old && watermarks.is_open() {
             return Err(TablesError::EventsMissing);
         }
-        Ok(if feed.is_sender_old { Watermarks::default() } else { marks })
+        Ok(if feed.is_sender_old { Watermarks::default() } else { watermarks })
     }
 
     /// Returns the referenced blocks that have no index entry, and queues them to be fetched. Also queues blocks that are stored as a fragment but

@@ -1,12 +1,12 @@
 //! A data disk in memory, for tests and the simulator.
 //!
 //! Fault model. The block store must survive these injected faults:
-//! - a **crash** ([`MemoryDisk::crash`], or after a chosen number of operations): what was synced stays;
-//!   of what was not, each 4 KiB page of each write survives or not on its own, the last surviving page
+//! - a **crash** ([`MemoryDisk::crash`], or after a chosen number of operations): synced data survives.
+//!   Each 4 KiB page of an unsynced write is kept or lost independently, the last surviving page
 //!   may be torn anywhere, the length may be kept while bytes in it are lost (they read as zeros), and
 //!   each directory entry that was not synced is either the old one or the new one
 //!   ([`MemoryDisk::lose_power`]: nothing unsynced survives);
-//! - a **kill** of the process ([`MemoryDisk::kill`]): all stays visible, but no more durable than before;
+//! - a **kill** of the process ([`MemoryDisk::kill`]): unsynced writes stay visible, and can still be lost in a later crash;
 //! - **failed syncs**: an error, after which the pending writes can no longer be made durable, though
 //!   they still read back until the crash (as Linux does);
 //! - **bit rot**, truncation and loss of files at rest, on request;
@@ -78,7 +78,7 @@ impl MemoryDisk {
     }
 
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
-    /// opened before are dead. Other faults stay as they are.
+    /// opened earlier become invalid. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
         let mut rng = SplitMix(seed);
         // A quarter of crashes lose all unsynced changes, a quarter lose none, and half lose a random subset.
@@ -104,7 +104,7 @@ impl MemoryDisk {
         self.state.lock().faults.crash_after = Some(operations);
     }
 
-    /// Whether the planned crash has happened.
+    /// Whether the scheduled crash has happened.
     pub fn has_crashed(&self) -> bool {
         self.state.lock().crashed
     }
@@ -144,7 +144,7 @@ impl MemoryDisk {
         let mut state = self.state.lock();
         state.current.clear();
         state.durable.clear();
-        state.collect();
+        state.free_unused_inodes();
     }
 
     /// As [`MemoryDisk::wipe`], for the contents of one directory.
@@ -152,10 +152,10 @@ impl MemoryDisk {
         let (mut state, prefix) = (self.state.lock(), format!("{dir}/"));
         state.current.retain(|path, _| !path.starts_with(&prefix));
         state.durable.retain(|path, _| !path.starts_with(&prefix));
-        state.collect();
+        state.free_unused_inodes();
     }
 
-    /// From now on an empty directory of another file system is seen, as when the disk is unmounted.
+    /// Simulates an unmount: the directory becomes empty and reports a different file system ID.
     pub fn unmount(&self) {
         self.wipe();
         self.state.lock().file_system += 1;
@@ -262,7 +262,7 @@ impl Disk for MemoryDisk {
 
     fn open(&self, path: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         let writable = access == Access::Write;
         if writable && state.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
@@ -276,7 +276,7 @@ impl Disk for MemoryDisk {
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         state.require_dir(parent(path))?;
         if state.current.contains_key(path) {
             return Err(io::Error::new(ErrorKind::AlreadyExists, path.to_owned()));
@@ -296,7 +296,7 @@ impl Disk for MemoryDisk {
 
     fn create_dir(&self, path: &str) -> io::Result<bool> {
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         if path.is_empty() {
             return Ok(false);
         }
@@ -313,13 +313,13 @@ impl Disk for MemoryDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         state.require_dir(parent(to))?;
         match state.current.get(from) {
             Some(&node @ Node::File(_)) if state.current.get(to) != Some(&Node::Dir) => {
                 state.current.remove(from);
                 if state.current.insert(to.to_owned(), node).is_some() {
-                    state.collect();
+                    state.free_unused_inodes();
                 }
                 Ok(())
             }
@@ -330,13 +330,13 @@ impl Disk for MemoryDisk {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         match state.current.get(path) {
             Some(&node @ Node::File(_)) => {
                 state.current.remove(path);
                 // Free the inode now, unless a durable entry still refers to it. In that case the next directory sync frees it.
                 if state.durable.get(path) != Some(&node) {
-                    state.collect();
+                    state.free_unused_inodes();
                 }
                 Ok(())
             }
@@ -347,7 +347,7 @@ impl Disk for MemoryDisk {
 
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         if state.faults.failing_reads {
             return Err(fault(ErrorKind::Other, "read error"));
         }
@@ -364,7 +364,7 @@ impl Disk for MemoryDisk {
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         state.require_dir(dir)?;
         state.syncs += 1;
         if state.faults.failing_syncs > 0 {
@@ -383,20 +383,20 @@ impl Disk for MemoryDisk {
             durable.insert(path.clone(), *node);
         }
         if !removed.is_empty() {
-            state.collect();
+            state.free_unused_inodes();
         }
         Ok(())
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         Ok(path.is_empty() || state.current.contains_key(path))
     }
 
     fn space(&self) -> io::Result<Space> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         Ok(Space { total: state.capacity, available: state.capacity.saturating_sub(state.used()) })
     }
 
@@ -406,7 +406,7 @@ impl Disk for MemoryDisk {
 
     fn file_system(&self) -> io::Result<Option<u64>> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         Ok(Some(state.file_system))
     }
 }
@@ -436,7 +436,7 @@ impl DiskFile for MemoryFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.ensure_writable()?;
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         // Computing usage is slow, so a disk with the default capacity is treated as never full.
         let free_space =
             if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
@@ -451,7 +451,7 @@ impl DiskFile for MemoryFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         if state.faults.failing_reads {
             return Err(fault(ErrorKind::Other, "read error"));
         }
@@ -464,7 +464,7 @@ impl DiskFile for MemoryFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         state.syncs += 1;
         let fails = state.faults.failing_syncs > 0;
         if fails {
@@ -490,14 +490,14 @@ impl DiskFile for MemoryFile {
 
     fn len(&self) -> io::Result<u64> {
         let mut state = self.state.lock();
-        state.step()?;
+        state.begin_operation()?;
         Ok(self.inode(&mut state)?.current.len() as u64)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.ensure_writable()?;
         let mut state = self.state.lock();
-        state.change()?;
+        state.begin_mutation()?;
         let inode = self.inode(&mut state)?;
         inode.current.resize(len as usize, 0);
         inode.pending.push(Change::Truncate(len as usize));

@@ -1,7 +1,7 @@
 //! The data disk abstraction: one data directory, seen as a small file system.
 //!
 //! Synchronous and object-safe: the block store calls it from blocking threads. [`RealDisk`] is a
-//! directory of the operating system, `MemoryDisk` a simulated one that crashes, tears writes, rots,
+//! directory of the operating system, `MemoryDisk` a simulated one that crashes, tears writes, flips bits,
 //! fills up and fails syncs. Both pass the suite in `tests/blocks_disk.rs`.
 //!
 //! Paths are relative to the data directory, `/`-separated, without `.` or `..`; `""` is the directory
@@ -59,14 +59,14 @@ pub trait Disk: Send + Sync + 'static {
     fn create_filled(&self, path: &str, parts: &[&[u8]], _cached: bool) -> io::Result<Arc<dyn DiskFile>> {
         create_with(self, path, parts)
     }
-    /// Creates a directory in an existing one; says whether it is new. `""` creates the data directory
+    /// Creates a directory in an existing one; returns whether it is new. `""` creates the data directory
     /// itself, with its parents.
     fn create_dir(&self, path: &str) -> io::Result<bool>;
     /// Renames a file, replacing the target if there is one.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// The entries of a directory, by name.
+    /// The entries of a directory, sorted by name.
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>>;
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
@@ -81,7 +81,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Detects the properties of the underlying device. Called whenever the directory is opened, because another device may have been mounted
     /// there.
     fn examine_device(&self) {}
-    /// Whether segments should be filled with zeros ahead of the blocks.
+    /// Whether segments should be zero-filled before blocks are written to them.
     fn wants_preallocation(&self) -> bool {
         false
     }
@@ -143,6 +143,6 @@ pub trait DiskFile: Send + Sync + 'static {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Cuts or extends (with zeros) the file.
+    /// Truncates or extends (with zeros) the file.
     fn truncate(&self, len: u64) -> io::Result<()>;
 }

@@ -12,7 +12,7 @@ const IN_PLACE_FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
 /// Parts of the vendor and model names of emulated SCSI and ATA disks, in lower case.
 const HYPERVISORS: [&str; 7] = ["qemu", "vmware", "vbox", "virtual", "google", "blockvolume", "xen"];
 /// Bounds the walk through stacked devices (LVM on LUKS on RAID on partitions).
-const MAX_STACK: u32 = 16;
+const MAX_DEPTH: u32 = 16;
 
 /// Why preallocation does not suit a directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ fn decide(file_system: u32, device: &Path) -> Result<(), Unsuitable> {
     if !IN_PLACE_FILE_SYSTEMS.contains(&file_system) {
         return Err(Unsuitable::FileSystem);
     }
-    require_hard_disks(device, MAX_STACK)
+    require_hard_disks(device, MAX_DEPTH)
 }
 
 /// Succeeds if every disk under the sysfs entry `device` is a physical hard disk. One SSD in a mirror or a cache is enough to

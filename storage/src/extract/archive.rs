@@ -84,13 +84,13 @@ impl Archive {
         let mut copier = Copier::new(&self.rows, BlockReader::new(&self.blocks), sink);
         let mut retry: Option<BTreeSet<[u8; 16]>> = None;
         while retry.as_ref().is_none_or(|retry| !retry.is_empty()) {
-            let is_due = |listed: &Result<Object, Problem>| match (listed, &retry) {
+            let is_in_this_pass = |listed: &Result<Object, Problem>| match (listed, &retry) {
                 (Ok(object), None) => !object.version.is_marker(),
                 (Ok(object), Some(retry)) => retry.contains(&object.name().digest()),
                 (Err(_), retry) => retry.is_none(),
             };
             for listed in
-                selected.iter().flat_map(|(bucket, selection)| self.list(bucket, selection)).filter(is_due)
+                selected.iter().flat_map(|(bucket, selection)| self.list(bucket, selection)).filter(is_in_this_pass)
             {
                 match listed.and_then(|object| object.with_detail(&self.rows)) {
                     Ok(object) => copier.add(&object)?,

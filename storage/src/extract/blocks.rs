@@ -85,7 +85,7 @@ impl<'a> BlockReader<'a> {
         })
     }
 
-    /// The plain bytes of a block. If the plan fails, every other known copy is tried.
+    /// Reads a block, decrypted and decompressed. If the plan fails, every other known copy is tried.
     pub(super) fn read(&mut self, entry: &BlockEntry, plan: Option<ReadPlan>) -> Result<Bytes, Unavailable> {
         let is_located = plan.is_some();
         if let Some(ReadPlan(first, second)) = plan {
@@ -120,8 +120,8 @@ impl<'a> BlockReader<'a> {
         let (sources, mut fragments) = (self.sources, Vec::new());
         for location in locations {
             // Try every disk with this ID, because an image of a disk has the same ID as the original.
-            for (number, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk) {
-                let Some(stored) = self.payload(number, &entry.hash, &location) else { continue };
+            for (disk_index, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk) {
+                let Some(stored) = self.payload(disk_index, &entry.hash, &location) else { continue };
                 let envelope = if fragment::index_of(&stored).is_some() {
                     let rebuilt = fragments
                         .iter()
@@ -131,7 +131,7 @@ impl<'a> BlockReader<'a> {
                 } else {
                     Some(stored)
                 };
-                if let Some(plain) = envelope.and_then(|envelope| open(entry, envelope)) {
+                if let Some(plain) = envelope.and_then(|envelope| decode_block(entry, envelope)) {
                     return Some(plain);
                 }
             }
@@ -139,8 +139,8 @@ impl<'a> BlockReader<'a> {
         None
     }
 
-    fn payload(&mut self, number: usize, hash: &Hash, location: &Location) -> Option<Bytes> {
-        let disk = &self.sources.disks.get(number)?.1;
+    fn payload(&mut self, disk_index: usize, hash: &Hash, location: &Location) -> Option<Bytes> {
+        let disk = &self.sources.disks.get(disk_index)?.1;
         let (file, offset, len) = match location.place {
             DiskAddress::Plain => {
                 let file = disk.open(&plain_path(hash).1, Access::Read).ok()?;
@@ -148,11 +148,11 @@ impl<'a> BlockReader<'a> {
                 (file, 0, len)
             }
             DiskAddress::Packed { segment, offset } => {
-                if self.segments.get(&number).is_none_or(|(open, _)| *open != segment) {
+                if self.segments.get(&disk_index).is_none_or(|(open, _)| *open != segment) {
                     self.segments
-                        .insert(number, (segment, disk.open(&segment_path(segment), Access::Read).ok()?));
+                        .insert(disk_index, (segment, disk.open(&segment_path(segment), Access::Read).ok()?));
                 }
-                (self.segments.get(&number)?.1.clone(), u64::from(offset), location.len as usize)
+                (self.segments.get(&disk_index)?.1.clone(), u64::from(offset), location.len as usize)
             }
         };
         file.read_range(offset + HEADER as u64, len.min(MAX_STORED_BLOCK)).ok().map(Bytes::from)
@@ -184,7 +184,7 @@ impl<'a> BlockReader<'a> {
 
 /// Verifies, decrypts and decompresses a whole block. The hash is checked even for an encrypted block, because a compromised gateway knows the
 /// block's key and could forge data that decrypts.
-fn open(entry: &BlockEntry, envelope: Bytes) -> Option<Bytes> {
+fn decode_block(entry: &BlockEntry, envelope: Bytes) -> Option<Bytes> {
     let stored = block::open(&envelope, &entry.hash, entry.stored_len().min(MAX_STORED_BLOCK)).ok()?;
     // Drop this reference to the buffer, so that it can be decrypted in place.
     drop(envelope);

@@ -22,8 +22,8 @@ pub struct Bucket {
     pub index_shards: u16,
 }
 
-/// The valid rows of a table that only supplies names. An invalid one hides no object, so it is not reported.
-fn valid<R: Sealable>(rows: &Rows) -> impl Iterator<Item = R> {
+/// The valid rows of a table that only supplies names. Invalid rows are not reported, because objects can be extracted without them.
+fn valid_rows<R: Sealable>(rows: &Rows) -> impl Iterator<Item = R> {
     rows.scan::<R>(control_partition_key(R::TABLE), &[]).filter_map(|merged| merged.row)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn find(rows: &Rows) -> (Vec<Bucket>, Vec<Problem>) {
     let mut buckets: BTreeMap<BucketId, Bucket> = shards.into_iter().map(new).collect();
 
     // An alias row overrides the name's entry in a bucket row.
-    claimed_names.extend(valid::<AliasRow>(rows).map(|row| (row.name, (row.target.stamp, row.target.value))));
+    claimed_names.extend(valid_rows::<AliasRow>(rows).map(|row| (row.name, (row.target.stamp, row.target.value))));
     let by_age: BTreeSet<_> =
         claimed_names.into_iter().map(|(name, (stamp, id))| (stamp, name, id)).collect();
     for (_, name, id) in by_age {
@@ -63,12 +63,12 @@ pub(super) fn find(rows: &Rows) -> (Vec<Bucket>, Vec<Problem>) {
             bucket.global_aliases.push(name);
         }
     }
-    for (name, alias) in valid::<KeyRow>(rows).filter(|key| !key.deleted).flat_map(|key| key.local_aliases) {
+    for (name, alias) in valid_rows::<KeyRow>(rows).filter(|key| !key.deleted).flat_map(|key| key.local_aliases) {
         if let Some(bucket) = alias.value.and_then(|id| buckets.get_mut(&id)) {
             bucket.local_aliases.insert(name);
         }
     }
-    for row in valid::<SettingsRow>(rows) {
+    for row in valid_rows::<SettingsRow>(rows) {
         if let Some((bucket, json)) = buckets.get_mut(&row.bucket).zip(row.document(Snapshots::NUMBER)) {
             bucket.snapshots = serde_json::from_slice(json).unwrap_or_default();
         }

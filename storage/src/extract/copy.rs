@@ -47,7 +47,7 @@ pub trait Sink {
     fn searching(&mut self, _bytes: u64) {}
 }
 
-/// An object in the batch.
+/// An object in the batch. A `job` is an index into the list of these objects.
 struct PendingObject<F> {
     /// `None` once the file has been returned to the sink.
     file: Option<F>,
@@ -69,7 +69,7 @@ pub(super) struct Copier<'a, S: Sink> {
     reader: BlockReader<'a>,
     pub(super) sink: &'a mut S,
     jobs: Vec<PendingObject<S::File>>,
-    pieces: Vec<BlockRead>,
+    reads: Vec<BlockRead>,
     memory: usize,
     content_bytes: u64,
     /// The name digests of the objects that lack a block, and are retried after a search of the disks.
@@ -83,7 +83,7 @@ impl<'a, S: Sink> Copier<'a, S> {
             reader,
             sink,
             jobs: Vec::new(),
-            pieces: Vec::new(),
+            reads: Vec::new(),
             memory: 0,
             content_bytes: 0,
             deferred: BTreeSet::new(),
@@ -125,17 +125,17 @@ impl<'a, S: Sink> Copier<'a, S> {
                 Problem::new(ProblemKind::DamagedMetadata, "its block list does not match its size"),
             );
         }
-        self.advance(job)
+        self.decrement_pending(job)
     }
 
-    /// Adds a block of the last job.
+    /// Adds a block of the most recently added object.
     fn add_block(&mut self, entry: BlockEntry, offset: u64) -> Result<(), S::Error> {
         if self.memory >= BATCH_MEMORY || self.content_bytes >= S::REORDER_BYTES {
             self.read_batch()?;
         }
         let job = self.jobs.len() - 1;
         self.jobs[job].pending += 1;
-        self.pieces.push(BlockRead { entry, job: job as u32, offset, plan: None });
+        self.reads.push(BlockRead { entry, job: job as u32, offset, plan: None });
         self.memory += size_of::<BlockRead>();
         self.content_bytes += u64::from(entry.len);
         Ok(())
@@ -155,26 +155,26 @@ impl<'a, S: Sink> Copier<'a, S> {
     }
 
     fn read_batch(&mut self) -> Result<(), S::Error> {
-        let mut pieces = std::mem::take(&mut self.pieces);
-        pieces.sort_unstable_by_key(|piece| piece.entry.hash);
-        for piece in &mut pieces {
-            piece.plan = self.reader.plan(piece.entry.hash);
+        let mut reads = std::mem::take(&mut self.reads);
+        reads.sort_unstable_by_key(|read| read.entry.hash);
+        for read in &mut reads {
+            read.plan = self.reader.plan(read.entry.hash);
         }
-        pieces.sort_unstable_by(|a, b| (&a.plan, a.job, a.offset).cmp(&(&b.plan, b.job, b.offset)));
-        for piece in pieces.drain(..) {
-            self.read_piece(piece)?;
+        reads.sort_unstable_by(|a, b| (&a.plan, a.job, a.offset).cmp(&(&b.plan, b.job, b.offset)));
+        for read in reads.drain(..) {
+            self.read_block(read)?;
         }
-        // The last job may continue in the next batch.
+        // The last object may continue in the next batch.
         self.jobs.drain(..self.jobs.len().saturating_sub(1));
-        (self.pieces, self.memory, self.content_bytes) = (pieces, 0, 0);
+        (self.reads, self.memory, self.content_bytes) = (reads, 0, 0);
         Ok(())
     }
 
-    fn read_piece(&mut self, BlockRead { entry, job, offset, plan }: BlockRead) -> Result<(), S::Error> {
+    fn read_block(&mut self, BlockRead { entry, job, offset, plan }: BlockRead) -> Result<(), S::Error> {
         let PendingObject { file: Some(file), digest, .. } = &mut self.jobs[job as usize] else {
             return Ok(());
         };
-        // A deferred object's other blocks are still read, so that one search covers all that it lacks.
+        // A deferred object's other blocks are still read, so that one search covers all its missing blocks.
         match self.reader.read(&entry, plan) {
             Ok(_) if self.deferred.contains(digest) => {}
             Ok(bytes) => self.sink.write(file, offset, bytes)?,
@@ -186,10 +186,10 @@ impl<'a, S: Sink> Copier<'a, S> {
                 return self.fail(job as usize, Problem::new(ProblemKind::MissingData, message));
             }
         }
-        self.advance(job as usize)
+        self.decrement_pending(job as usize)
     }
 
-    fn advance(&mut self, job: usize) -> Result<(), S::Error> {
+    fn decrement_pending(&mut self, job: usize) -> Result<(), S::Error> {
         let PendingObject { file, digest, pending } = &mut self.jobs[job];
         *pending -= 1;
         match file.take_if(|_| *pending == 0) {

@@ -1,4 +1,4 @@
-//! The errors that prevent an extraction, and the problems that it continues past.
+//! Fatal errors and non-fatal problems of an offline extraction.
 
 use hayloft_common::id::{BucketId, VersionId};
 use serde::Serialize;
@@ -91,7 +91,7 @@ pub struct ObjectName {
 }
 
 impl ObjectName {
-    /// A fixed-size stand-in for the name, for large sets.
+    /// A 128-bit hash of the name, which saves memory in large sets.
     pub fn digest(&self) -> [u8; 16] {
         let hash = blake3::hash(&[&self.bucket.0, &self.version.0, self.key.as_bytes()].concat());
         std::array::from_fn(|at| hash.as_bytes()[at])

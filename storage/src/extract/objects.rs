@@ -41,7 +41,7 @@ pub struct Object {
 }
 
 impl Object {
-    fn of(row: ObjectRow) -> Option<Self> {
+    fn from_row(row: ObjectRow) -> Option<Self> {
         let ObjectRow { bucket, shard, key, slot, state: ObjectState::Live(version), .. } = row else {
             return None;
         };
@@ -57,7 +57,7 @@ impl Object {
         let read = |slot| {
             let Merged { row, problem, .. } =
                 rows.get(&partition_key, &ObjectRow::sort_key_of(&self.key, slot));
-            let version = row.and_then(Self::of).map(|found| found.version);
+            let version = row.and_then(Self::from_row).map(|found| found.version);
             version.filter(|version| version.id == self.version.id && version.detail.is_some()).ok_or(problem)
         };
         // The current version in a versioned bucket has a second row, which may still be intact.
@@ -132,11 +132,11 @@ pub(super) fn list<'a>(
 /// Selects among the rows of one key, by the rules of `common/docs/versions.md`.
 fn select(rows: Vec<ObjectRow>, versions: Versions) -> Vec<Object> {
     // Take the current version from the key's main row, because the separate row of that version may be damaged or not selected.
-    let current = rows.first().filter(|row| row.is_current()).cloned().and_then(Object::of);
+    let current = rows.first().filter(|row| row.is_current()).cloned().and_then(Object::from_row);
     let current_id = current.as_ref().map(|object| object.version.id);
     let older = ObjectRow::history(rows)
         .into_iter()
-        .filter_map(Object::of)
+        .filter_map(Object::from_row)
         .filter(|object| Some(object.version.id) != current_id);
     let chosen = match versions {
         Versions::All => return current.into_iter().chain(older).collect(),

@@ -49,14 +49,14 @@ impl Replica {
         self.coverage.get(usize::from(partition)).copied().unwrap_or(Coverage::Stale)
     }
 
-    /// The oldest key generation that another node's copy of a row may have, judging by this node. `own` is the generation of this node's copy.
+    /// The oldest encryption key generation that this node accepts in any copy of a row. `own` is the generation of this node's copy.
     ///
     /// A key generation is retired only after every row on a complete replica has been re-encrypted, so a copy under a retired generation is
     /// outdated or forged. The exception is that this node's own copy is under a retired generation too. Its roster is then newer than its rows,
     /// and no minimum applies.
     pub(super) fn min_generation(&self, partition: u16, own: Option<Generation>) -> Generation {
-        let is_resealed = own.is_none_or(|own| own >= self.oldest_generation);
-        if is_resealed && self.coverage(partition) == Coverage::Complete {
+        let is_reencrypted = own.is_none_or(|own| own >= self.oldest_generation);
+        if is_reencrypted && self.coverage(partition) == Coverage::Complete {
             self.oldest_generation
         } else {
             PLAINTEXT

@@ -128,9 +128,9 @@ impl Rows {
                     continue;
                 }
             };
-            let is_in_place = row.partition_key() == partition_key && row.sort_key() == sort_key;
+            let matches_key = row.partition_key() == partition_key && row.sort_key() == sort_key;
             let opened = match row.generation() {
-                _ if !is_in_place => Err(Rejection::Misplaced),
+                _ if !matches_key => Err(Rejection::Misplaced),
                 Some(generation @ 1..) if generation < min_generation => Err(Rejection::Retired(generation)),
                 _ => row.open(&self.keys),
             };
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_under_a_retired_key_is_rejected_if_a_complete_replica_refutes_it() {
+    fn a_row_under_a_retired_key_is_rejected_if_a_complete_replica_has_finished_key_rotation() {
         let view = memory::MemoryDisk::new().open().unwrap().snapshot();
         // The first node knows that key generation 1 is retired. The second node has a newer row that is encrypted under generation 1.
         for (coverage, own, extracted) in [

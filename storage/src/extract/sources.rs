@@ -171,7 +171,7 @@ impl Sources {
                 return Err(ExtractError::WrongKey);
             }
             Some(key) => derive_keys(key, *cluster, (!rosters.is_empty()).then_some(state)),
-            None if state.is_encrypted() || replicas.iter().any(has_sealed_rows) => {
+            None if state.is_encrypted() || replicas.iter().any(has_encrypted_rows) => {
                 return Err(ExtractError::KeyNeeded);
             }
             None => Keys::default(),
@@ -199,13 +199,13 @@ fn derive_keys(key: &RecoveryKey, cluster: ClusterId, state: Option<KeyState>) -
 }
 
 /// Whether any bucket row is encrypted. This detects an encrypted cluster when the roster is missing.
-fn has_sealed_rows(replica: &Replica) -> bool {
-    let (table, mut is_sealed) = (TableId::Bucket, false);
+fn has_encrypted_rows(replica: &Replica) -> bool {
+    let (table, mut is_encrypted) = (TableId::Bucket, false);
     replica.scan(Space::Table(table), &KeyRange::all(), &mut |key, value| {
         let generation =
             Stored::parse(table, key, value).ok().and_then(|row| generation_of(table, &row.short).ok()?);
-        is_sealed = generation > Some(PLAINTEXT);
-        if is_sealed { Step::Stop } else { Step::Next }
+        is_encrypted = generation > Some(PLAINTEXT);
+        if is_encrypted { Step::Stop } else { Step::Next }
     });
-    is_sealed
+    is_encrypted
 }

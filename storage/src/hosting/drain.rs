@@ -1,7 +1,7 @@
 //! Decides when the disks of a leaving node can be wiped.
 //!
-//! The condition is the one under which a node deletes a former partition by itself, for all partitions: the layout is stable without
-//! this node, and every replica is synchronized and lacks no block. The result is stored, because a removed node can no longer ask.
+//! Every partition must meet the usual condition for dropping a partition that has moved to other nodes: the layout is stable without
+//! this node, and every replica is synchronized and lacks no block. The result is stored, because a removed node cannot query its peers.
 
 use super::status::{ClusterState, LeaveProgress};
 use crate::meta::{Batch, Space};
@@ -13,13 +13,13 @@ use hayloft_proto::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Holds the layout epoch of the last confirmation.
+/// Stores the layout epoch at which the other nodes last confirmed that they hold all data.
 const DRAINED_KEY: &[u8] = b"drained";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after asking the other nodes, each of which reads its resync queue to answer.
 const QUERY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Runs for as long as the node does.
+/// While this node is leaving, polls whether the other nodes hold all data, and records the result. Never returns.
 pub(super) async fn watch(background: Arc<Background>) {
     let node = &background.node;
     loop {
@@ -64,7 +64,7 @@ async fn record(node: &Node, epoch: u64) -> Result<(), RpcError> {
     node.rows.blocking(move |rows| Ok(rows.engine.commit(batch, true)?)).await
 }
 
-/// Whether the node has dropped all its partitions and blocks, which it does only after the same confirmation.
+/// Whether the node has dropped all its partitions and blocks, which it does only after the other nodes confirm their copies.
 fn holds_nothing(node: &Node, layout: &ActiveLayout) -> bool {
     let (partitions, blocks) = (&node.control.layout_store, &node.blocks.store);
     let has_rows =

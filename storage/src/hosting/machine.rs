@@ -1,4 +1,4 @@
-//! Applies the hosting file to all nodes of this process, and measures the space that they use.
+//! Applies the hosting file (the space limit and the request to leave) to all nodes of this process, and measures the space that they use.
 
 use super::drain;
 use super::state::{cluster_state, connections};
@@ -39,7 +39,7 @@ struct Applied {
 }
 
 impl Machine {
-    /// Follows the file for as long as the process runs. Fails if it is invalid now, because the nodes would run without their limit.
+    /// Starts polling the hosting file. Fails if the file is invalid at startup, because the nodes would run without their space limit.
     pub(crate) fn start(env: &Env, file: PathBuf) -> Result<Arc<Self>, ConfigError> {
         let applied = Mutex::new(Applied { settings: HostSettings::load(&file)?, ..Applied::default() });
         let (space_limit, nodes, refreshing) = Default::default();
@@ -109,7 +109,7 @@ impl Machine {
         *self.applied.lock() = Applied { settings, file_error, space };
     }
 
-    /// The state of the machine, after applying the file. `first` is the node that has the machine's ports.
+    /// The state of the machine, after applying the file. `first` is the node that listens on the machine's ports.
     pub(crate) async fn status(self: &Arc<Self>, first: &Background) -> Result<HostStatus, RpcError> {
         self.refresh().await;
         let (applied, nodes) = (self.applied.lock().clone(), self.nodes.lock().clone());
@@ -149,9 +149,9 @@ impl Machine {
 fn metadata_bytes(background: &Background) -> u64 {
     let stats = background.node.rows.engine.stats();
     let database = stats.bytes();
-    // The journal is a sparse file that deletions do not shrink, so its length would keep a small node full for ever.
+    // Cap the journal's size. It is a sparse file that never shrinks on deletes, so its length could keep a small node over its limit forever.
     let journal = stats.journal_bytes.min(database);
-    // The mirrors lag behind, and their writes are never refused, so they count in advance.
+    // Count the metadata mirrors at their eventual size, because they lag behind the database and the limit never rejects their writes.
     let disks = background.node.blocks.store.disks().len() as u64;
     let mirrors = background.recovery.status().mirror_bytes.max(database * disks);
     let snapshots = background.snapshots.as_ref().map_or(0, |snapshots| snapshots.count() as u64) * database;

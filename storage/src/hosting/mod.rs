@@ -1,6 +1,6 @@
-//! The host's side of a machine: its limit for space, its request to leave, and the status that it can see without a gateway.
+//! Controls for the *host*, the person who runs this machine for the cluster's owner: a space limit, a request to leave, and a local status report.
 //!
-//! All of it is local. Gateways learn of it from the nodes' reports, and only they change the layout.
+//! These settings are local to the machine. Gateways read them from the nodes' reports, and only gateways change the layout.
 
 mod drain;
 mod machine;

@@ -8,7 +8,7 @@ use hayloft_proto::error::Refusal;
 use hayloft_proto::membership::one_way::Direction;
 use std::collections::BTreeSet;
 
-/// A gateway that has not announced itself for this many seconds counts as disconnected. An idle one announces every 120.
+/// A gateway that has not announced itself for this many seconds counts as disconnected. An idle gateway announces every 120 seconds.
 const GATEWAY_TIMEOUT_SECS: u64 = 150;
 
 /// The other storage nodes that this one tries to reach. After a restart, only the layout and the remembered addresses name them.
@@ -23,7 +23,7 @@ fn peers(control: &Control) -> BTreeSet<NodeId> {
 pub(crate) fn cluster_state(node: &Node) -> ClusterState {
     let control = &node.control;
     let (layout, pool) = (control.cluster.layout(), control.cluster.pool());
-    // A peer counts only after gossip: `join` may close its tunnel once this node is connected, so its address must be known by then.
+    // A peer counts as connected only after a gossip exchange of addresses, because `hayloft join` may close its tunnel as soon as one is connected.
     let gossiped: BTreeSet<NodeId> = control.membership.peers().into_iter().map(|info| info.id).collect();
     let (connected, down): (Vec<_>, Vec<_>) =
         peers(control).into_iter().partition(|id| gossiped.contains(id) && pool.peer_stats(*id).connected);

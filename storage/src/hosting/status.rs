@@ -19,23 +19,23 @@ pub struct HostStatus {
     pub file_error: Option<String>,
 }
 
-/// A node's standing in its cluster, the worst first.
+/// A node's membership and health, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ClusterState {
     Removed,
-    /// It has neither a layout nor a peer.
+    /// The node has neither a layout nor a peer.
     New,
     CutOff,
     Unassigned,
-    /// The host's limit is reached.
+    /// The machine's space limit is reached.
     Full,
     Refilling,
     Unreachable,
     Healthy,
 }
 
-/// How far a request to leave has come, in order.
+/// The stages of a request to leave the cluster, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LeaveProgress {
@@ -48,7 +48,7 @@ pub enum LeaveProgress {
     SafeToWipe,
 }
 
-/// What counts against the host's limit.
+/// The disk usage that counts against the machine's space limit.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SpaceUsage {
@@ -74,7 +74,7 @@ pub struct PeerConnection {
     pub is_gateway: bool,
     pub is_connected: bool,
     pub last_seen_secs_ago: Option<u64>,
-    /// The name of the bridge that carries the connection.
+    /// The name of the bridge (relay node) that carries the connection.
     pub via: Option<String>,
     pub round_trip_ms: Option<u64>,
     pub error: Option<String>,

@@ -40,14 +40,14 @@ enum WatchTarget {
 }
 
 struct Watch {
-    base: Vec<u8>,
-    what: WatchTarget,
+    key_prefix: Vec<u8>,
+    target: WatchTarget,
     bytes: usize,
 }
 
 #[derive(Default)]
 struct Session {
-    /// The layout epoch at which it began.
+    /// The layout epoch at which the session began.
     epoch: u64,
     watches: BTreeMap<u64, Watch>,
     fired: Vec<u64>,
@@ -80,10 +80,10 @@ impl State {
     fn remove(&mut self, session: u64, id: u64) {
         let Some(watch) = self.sessions.get_mut(&session).and_then(|s| s.watches.remove(&id)) else { return };
         self.bytes -= watch.bytes;
-        if let Some(watches) = self.by_partition_key.get_mut(&watch.base) {
+        if let Some(watches) = self.by_partition_key.get_mut(&watch.key_prefix) {
             watches.remove(&(session, id));
             if watches.is_empty() {
-                self.by_partition_key.remove(&watch.base);
+                self.by_partition_key.remove(&watch.key_prefix);
             }
         }
     }
@@ -147,7 +147,7 @@ impl Hub {
         watch: K2vWatch,
     ) -> Result<(), HubError> {
         let K2vWatch { id, what, .. } = watch;
-        let (what, bytes) = match what {
+        let (target, bytes) = match what {
             K2vWatched::Item { sort_key, seen } => {
                 let bytes = sort_key.len() + 16 * seen.len();
                 (WatchTarget::Item { sort_key: sort_key.into_bytes(), seen }, bytes)
@@ -168,7 +168,7 @@ impl Hub {
         state.remove(session, id);
         state.bytes += bytes;
         state.by_partition_key.entry(base.clone()).or_default().insert((session, id));
-        state.session(session, epoch)?.watches.insert(id, Watch { base, what, bytes });
+        state.session(session, epoch)?.watches.insert(id, Watch { key_prefix: base, target, bytes });
         Ok(())
     }
 
@@ -215,11 +215,11 @@ impl Hub {
         }
         for change in changed {
             let Some(watches) = state.by_partition_key.get(&change.base) else { continue };
-            let row = change.row().and_then(|short| codec::decode::<K2vItemRow>(&short).ok());
+            let row = change.row().and_then(|encoded| codec::decode::<K2vItemRow>(&encoded).ok());
             let is_new = |seen: &Context| row.as_ref().is_none_or(|row| row.item.is_newer_than(seen));
             let fires = |(session, id): &&(u64, u64)| {
                 let watch = state.sessions.get(session).and_then(|s| s.watches.get(id));
-                watch.is_some_and(|watch| match &watch.what {
+                watch.is_some_and(|watch| match &watch.target {
                     WatchTarget::Item { sort_key, seen } => *sort_key == change.sort_key && is_new(seen),
                     WatchTarget::Range { range, seen } => {
                         range.contains(&change.sort_key) && seen.get(&change.sort_key).is_none_or(is_new)

@@ -150,12 +150,12 @@ impl K2v {
     }
 
     /// Advances the committed position and fires watches. Call it once the batch with these changes is committed.
-    pub(crate) fn committed(&self, numbered: &SequencedChanges) {
-        if numbered.changed.is_empty() {
+    pub(crate) fn committed(&self, sequenced: &SequencedChanges) {
+        if sequenced.changed.is_empty() {
             return;
         }
-        self.committed.fetch_max(numbered.last_position, Ordering::AcqRel);
-        self.hub.notify(&numbered.changed);
+        self.committed.fetch_max(sequenced.last_position, Ordering::AcqRel);
+        self.hub.notify(&sequenced.changed);
     }
 }
 

@@ -117,7 +117,7 @@ async fn a_layout_stored_without_partition_states_counts_as_complete() {
 }
 
 #[tokio::test]
-async fn a_lost_collection_round_is_detected_and_skipped() {
+async fn a_rollback_is_detected_by_its_gc_round_only_once() {
     let engine = engine();
     let (store, _) = store_with_layout(&engine).await;
     assert!(store.merge_rounds(&[(OTHER, 4)].into(), true).await.unwrap());

@@ -1,7 +1,7 @@
 //! A set of writes that is applied entirely or not at all.
 //!
-//! Holds one operation per key, the latest: engines need not define what two writes of one key in one
-//! batch mean. It can be read back, so that it also serves as the overlay of writes not committed yet.
+//! Only the latest operation on each key is kept, so engines need not define what two writes of one key in one
+//! batch mean. A batch can be read back, so it also serves as the overlay of writes not committed yet.
 
 use super::Space;
 use bytes::Bytes;

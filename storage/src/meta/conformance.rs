@@ -178,7 +178,7 @@ fn random_batches_and_scans_equal_a_plain_map(engine: &dyn Engine) {
         .unwrap();
 }
 
-/// Scans with a seek at the second entry and compares with the map filtered by hand.
+/// Scans with a seek at the second entry and compares the result with `model`.
 fn check_scan(
     engine: &dyn Engine,
     model: &BTreeMap<Vec<u8>, Vec<u8>>,

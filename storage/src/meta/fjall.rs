@@ -1,14 +1,14 @@
 //! The metadata engine on fjall: an LSM tree per keyspace behind one journal. The only module that knows
 //! fjall; `storage/docs/fjall.md` lists its workarounds.
 //!
-//! A commit is one record of the journal; a durable one ends with fdatasync of it, which covers all records
-//! before. (A new journal is preallocated, so that sync writes only the record. A journal that was reopened after a
+//! A commit appends one journal record. A durable commit then calls fdatasync on the journal, which also covers all earlier
+//! records. (A new journal is preallocated, so that sync writes only the record. A journal that was reopened after a
 //! restart grows with each record, and its syncs are slower.) Rows are flushed from memory to tables by fjall's own threads. Details (inline data,
 //! block lists) are kept in blob files, apart from the tree, so that compaction does not copy them at each level.
 //!
 //! fjall's background threads publish their work through the same sequence number as batches, which also exposes the part of a batch that is already
 //! in the memtables. A snapshot opened at that moment sees a partial batch, and may see more of it later. While a batch is being written, snapshots
-//! are therefore clones of one opened before it.
+//! are therefore clones of a snapshot that was opened before the batch began.
 //!
 //! After a flush or compaction, the engine syncs its table list under a lock that blocks all reads and writes of the keyspace: for milliseconds, or
 //! seconds on a busy disk. Replicas receive the same rows, so equal memtables would fill together and stall all replicas at once. Each node therefore
@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How many entries a scan steps over to reach a near key before it starts a new search.
+/// How many entries a scan steps over towards a seek target before it opens a new iterator there.
 const STEPS_BEFORE_SEEK: usize = 4;
 /// The attempts, and the delay between them, to open a locked directory. The previous engine may still be closing.
 const OPEN_ATTEMPTS: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));

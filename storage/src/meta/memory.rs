@@ -1,18 +1,18 @@
 //! The metadata engine in memory, for tests and the simulator.
 //!
 //! Fault model.
-//! - *Power loss* ([`MemoryDisk::crash`]): keeps every batch up to the last durable one, and of those after
-//!   it a prefix in commit order whose length the seed chooses. Handles opened before are dead: every
+//! - *Power loss* ([`MemoryDisk::crash`]): keeps every batch up to the last durable one, plus the first few later
+//!   batches, in commit order. The seed chooses how many. Handles opened earlier become invalid: every
 //!   call on them fails with [`MetaError::Closed`].
 //! - *Kill* (dropping the engine): keeps everything, as the operating system's cache does.
 //! - *Failed write* ([`Fault::Write`]): nothing of the batch is kept; the engine is poisoned.
 //! - *Failed sync* ([`Fault::Sync`]): the batch counts as written but not synced, so a crash may keep it or
-//!   lose it; the engine is poisoned. The caller must treat it as unknown, which is the case to test.
+//!   lose it; the engine is poisoned. The caller must treat the outcome as unknown.
 //! - *Failed read* ([`Fault::Read`]): one read fails.
 //! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every second snapshot shows the rows written since
-//!   that call, but not their details.
+//!   that call, but not their entries in the `Detail` keyspace (inline data, block lists).
 //! - *Full disk* ([`MemoryDisk::set_full`]): as failed writes, until space is freed and the engine is opened again.
-//! - *Lost* ([`MemoryDisk::wipe`]): nothing is left.
+//! - *Lost disk* ([`MemoryDisk::wipe`]): nothing is left.
 //! - Out of scope: torn batches and bit rot (fjall's journal and tables carry checksums).
 //!
 //! Latency is not modelled. Reads are consistent without holding up writers: a snapshot shares the maps and
@@ -50,7 +50,7 @@ struct State {
     stable: Maps,
     /// Batches in `live` and not in `stable`, in commit order.
     unsynced: Vec<Batch>,
-    /// Increased by a crash; handles of an older generation are dead.
+    /// Increased by a crash; handles of an older generation are invalid.
     generation: u64,
     open: bool,
     poisoned: bool,

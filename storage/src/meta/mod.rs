@@ -127,7 +127,7 @@ pub trait Engine: View + 'static {
         Ok(())
     }
 
-    /// Flushes what only older journals hold, so that the next start does not replay them.
+    /// Flushes the memtables that keep older journals alive, so that the next start does not replay those journals.
     fn prepare_restart(&self) -> Result<(), MetaError> {
         Ok(())
     }
@@ -163,7 +163,7 @@ pub struct SpaceStats {
     pub space: Space,
     pub entries: u64,
     pub bytes: u64,
-    /// Deletion markers.
+    /// The number of LSM tombstones.
     pub removals: u64,
     /// The part of `bytes` taken by large values that are known to be overwritten or deleted.
     pub dead_bytes: u64,

@@ -9,20 +9,20 @@ use hayloft_common::schema::TableId;
 /// A keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
-    /// Rows of a replicated table, without their detail.
+    /// Rows of a replicated table, without the bulky parts that `Detail` holds.
     Table(TableId),
     /// What [`hayloft_common::schema::Row::detach`] takes out of rows: inline data, block lists.
     Detail,
     /// The location of each block on this node.
     BlockIndex,
-    /// Objects, bytes and uploads per partition and bucket, counted with the rows.
+    /// Objects, bytes and uploads per partition and bucket, updated in the same batch as the rows.
     Counters,
     /// Anti-entropy data: sums of row hashes per table, partition and hash bucket (*leaf*), and the index of the rows in large leaves
     /// (`tables::leaf_index`).
     Fingerprint,
     /// Pending work caused by row changes.
     Queue,
-    /// The promises made to proposers of conditional writes, for as long as they may be needed.
+    /// The Paxos promises made to proposers of conditional writes, for as long as they may be needed.
     Promise,
     /// The K2V change log and the index of K2V partition keys (`tables::k2v`).
     K2v,

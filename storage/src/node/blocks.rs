@@ -85,7 +85,7 @@ impl Blocks {
         self.rows.read_inline(move |rows| Ok(copy_at(&*rows.engine.snapshot(), &block, &address)?)).await
     }
 
-    /// The locally readable share of a block with this index entry.
+    /// The share stored at `location`, or `Share::Nothing` if there is no location or its disk is unreadable.
     pub fn held(&self, location: Option<Location>) -> Share {
         location
             .filter(|location| self.store.is_readable(location))

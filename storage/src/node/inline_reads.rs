@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A read that takes longer counts as long.
+/// Only reads that take longer than this (*long* reads) are charged to the budget.
 const SHORT_READ: Duration = Duration::from_micros(200);
 /// A long read is charged this multiple of its duration.
 const LONG_READ_FACTOR: u32 = 10;

@@ -92,7 +92,7 @@ impl Node {
     /// The state of the spool, if this node is a witness.
     pub fn spool(&self) -> Option<Spool> {
         let layout = self.control.cluster.layout();
-        // The newest limit applies at once: a larger spool may be needed while its layout is queued behind a long change.
+        // Use the limit of the newest layout, even a queued one, so that enlarging the spool need not wait for a slow layout change to finish.
         let roles = layout.live().chain(&layout.queued).filter_map(|layout| layout.roles.get(&self.id));
         let role = roles.filter(|role| role.witness).last()?;
         Some(Spool { used: self.blocks.store.live_bytes(), limit: role.capacity })

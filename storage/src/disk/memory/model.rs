@@ -52,7 +52,7 @@ pub(super) struct State {
     pub(super) durable: BTreeMap<String, Node>,
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) next_inode: u64,
-    /// Counts restarts; handles of an earlier run are dead.
+    /// Counts restarts; handles of an earlier run are invalid.
     pub(super) run: u64,
     pub(super) crashed: bool,
     pub(super) unplugged: bool,
@@ -116,8 +116,8 @@ impl State {
         Self { next_inode: 1, capacity, file_system: 1, ..Self::default() }
     }
 
-    /// Counts an operation and lets the planned crash happen.
-    pub(super) fn step(&mut self) -> io::Result<()> {
+    /// Counts an operation and triggers the scheduled crash if it is due. Fails if the disk has crashed or is unplugged.
+    pub(super) fn begin_operation(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.faults.crash_after {
             if *left == 0 {
                 self.crashed = true;
@@ -135,9 +135,9 @@ impl State {
         Ok(())
     }
 
-    /// As `step`, for operations that change something.
-    pub(super) fn change(&mut self) -> io::Result<()> {
-        self.step()?;
+    /// As `begin_operation`, for operations that change something.
+    pub(super) fn begin_mutation(&mut self) -> io::Result<()> {
+        self.begin_operation()?;
         if self.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
         }
@@ -163,7 +163,7 @@ impl State {
     }
 
     /// Frees inodes that have no directory entry and no open handle.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn free_unused_inodes(&mut self) {
         let entries = self.current.values().chain(self.durable.values());
         let linked: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
         self.inodes.retain(|id, inode| linked.contains(id) || Arc::strong_count(&inode.open) > 1);
@@ -190,7 +190,7 @@ impl State {
             self.durable.iter().filter(|(_, n)| **n == Node::Dir).map(|(p, _)| p.clone()).collect();
         self.durable.retain(|path, _| parent(path).is_empty() || dirs.contains(parent(path)));
         self.current = self.durable.clone();
-        self.collect();
+        self.free_unused_inodes();
         for inode in self.inodes.values_mut() {
             inode.crash(&keep, rng);
         }

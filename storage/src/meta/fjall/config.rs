@@ -11,19 +11,18 @@ use hayloft_common::id::NodeId;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Details smaller than this many bytes stay in the tree, because a blob costs a second read.
+/// Values of the `Detail` keyspace that are smaller than this many bytes stay in the LSM tree, because a blob costs a second read.
 const BLOB_MIN: u32 = 2048;
 
 /// How much memory and disk the engine may use.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub path: PathBuf,
-    /// Cache of tables' blocks, in bytes.
+    /// The size of the LSM block cache, in bytes.
     pub cache_bytes: u64,
-    /// Write buffers of all keyspaces together, in bytes; under heavy writing up to four times as much
-    /// until it is flushed.
+    /// The total size of all keyspaces' memtables, in bytes. Under heavy writes, memtables that await a flush can take up to four times as much.
     pub memtable_bytes: u64,
-    /// Journal on disk, in bytes, above which buffers are flushed early; at least 64 MiB.
+    /// The journal size, in bytes, above which memtables are flushed early; at least 64 MiB.
     pub journal_bytes: u64,
     /// Threads that flush and compact. fjall keeps the first for flushing.
     pub workers: usize,
@@ -68,7 +67,7 @@ impl Config {
     pub(super) fn options_of(&self, space: Space) -> KeyspaceCreateOptions {
         let blobs =
             KvSeparationOptions::default().separation_threshold(BLOB_MIN).file_target_size(FILE_BYTES);
-        // With millions of blocks, the filters and indexes from level 2 on exceed the cache. Partitioned, a miss reads 4 KiB instead of
+        // With millions of blocks, the filters and indexes from level 2 on exceed the cache. With partitioning, a cache miss reads 4 KiB instead of
         // a table's whole filter or index.
         let from_level_2 = || PartitioningPolicy::new([false, false, true]);
         KeyspaceCreateOptions::default()

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The target size of table and blob files. It is small for two reasons: the engine syncs the last file of a compaction under a lock that blocks
 /// all reads and writes, and a journal sync waits for any file that is being written to the disk.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
-/// The number and length of waits for readers of an old tree version. If they remain, its files are kept until the next call.
+/// The number and length of waits for readers of an old tree version. If readers remain, the files are kept until the next `release`.
 const READER_WAITS: (u32, Duration) = (5, Duration::from_millis(100));
 /// The pause after each truncation step, so that syncs can proceed.
 const PAUSE: Duration = Duration::from_millis(5);

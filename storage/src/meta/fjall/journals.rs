@@ -158,7 +158,7 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
         return Ok(None);
     }
     let items = u32::from_le_bytes(take(from)?);
-    let _number: [u8; 8] = take(from)?;
+    let _sequence_number: [u8; 8] = take(from)?;
     let mut length = RECORD_HEAD as u64;
     let mut checksum = Xxh3::new();
     for _ in 0..items {

@@ -9,7 +9,7 @@ use hayloft_common::telemetry::libraries;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// The throttle: after this many log lines, a thread pauses for this long. A flush behind the longest queue waits for three pauses.
+/// A thread pauses after this many log lines, for this long. At worst, a queued flush is delayed by three pauses.
 const THROTTLE: (u32, Duration) = (32, Duration::from_millis(4));
 
 thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });

@@ -20,7 +20,7 @@ const L0_TABLE_THRESHOLD: usize = 4;
 /// The limit on output tables. Beyond it, the tables get larger instead.
 const MAX_TABLES: u64 = 1024;
 
-/// The journal is padded with removals of keys of this length, in batches that are short enough not to delay other writes.
+/// The journal is padded with deletions of keys of this length, in batches that are short enough not to delay other writes.
 const PADDING_KEY: usize = 32 << 10;
 const PADDING_BATCH: usize = 4 << 20;
 
@@ -39,7 +39,7 @@ impl Blobs {
         Self { all, dead: keyspace.fragmented_blob_bytes() }
     }
 
-    /// The bytes that may have become dead since `before`. Each byte written may have replaced another.
+    /// The bytes that may have become dead since `before`. All growth counts, because each new value may have overwritten an old value.
     pub(super) fn since(self, before: Self) -> u64 {
         self.all.saturating_sub(before.all).max(self.dead.saturating_sub(before.dead))
     }
@@ -97,7 +97,7 @@ pub(super) fn compact(
     files: &HeldFiles,
     release: impl Fn() -> Result<(), MetaError>,
 ) -> Result<(), MetaError> {
-    // Flush first, because compaction does not see deletion markers that are still in the memtable.
+    // Flush first, because compaction does not see tombstones that are still in the memtable.
     flush_memtables(std::slice::from_ref(keyspace))?;
     wait(|| keyspace.sealed_memtable_count() == 0);
     for round in 0..MAX_ROUNDS {
@@ -110,7 +110,7 @@ pub(super) fn compact(
         let compacted = keyspace.tree.major_compact(table_bytes, snapshots.get_seqno_safe_to_gc());
         compacted.map_err(|e| engine_error("a compaction", e.into()))?;
         release()?;
-        // One round finds the dead values by their deletion markers, and the next reclaims them.
+        // One round finds the dead values by their tombstones, and the next reclaims them.
         let dead = keyspace.fragmented_blob_bytes();
         if (round > 0 && dead >= before) || dead <= keyspace.disk_space() / TOLERATED_DEAD_DIVISOR {
             break;

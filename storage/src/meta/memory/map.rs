@@ -18,7 +18,7 @@ pub(super) struct Map {
     len: usize,
 }
 
-/// A place between entries: chunk and index in it.
+/// A chunk's index, and an entry's index within that chunk.
 type Position = (usize, usize);
 
 impl Map {
@@ -26,7 +26,7 @@ impl Map {
         self.len
     }
 
-    /// The place of the first entry whose key is not below `key`, or the end.
+    /// The position of the first entry whose key is not below `key`, or the end.
     fn position(&self, key: &[u8]) -> Position {
         let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(|(last, _)| **last < *key));
         let index = self.chunks.get(chunk).map_or(0, |chunk| chunk.partition_point(|(k, _)| **k < *key));
