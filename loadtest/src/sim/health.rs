@@ -156,12 +156,12 @@ mod tests {
     }
 
     /// The nodes 1 and 2 are behind NAT. Zone 0, with the nodes 0 and 3, is stopped as soon as the status allows it.
-    fn without_two_bridges(has_third: bool) -> Option<Vec<String>> {
+    fn after_losing_two_bridges(has_third_bridge: bool) -> Option<Vec<String>> {
         let change = |knobs: &mut Knobs| {
             (knobs.victims, knobs.roles, knobs.nat.closed) = (None, 4, vec![1, 2]);
             knobs.gateways[0].zone = 1;
             knobs.add_node(0, 0);
-            if has_third {
+            if has_third_bridge {
                 knobs.add_bridge(2, 0);
             }
         };
@@ -185,12 +185,12 @@ mod tests {
 
     #[test]
     fn a_zone_with_bridges_can_be_lost_if_there_is_one_elsewhere() {
-        assert_eq!(without_two_bridges(true), Some(Vec::new()));
+        assert_eq!(after_losing_two_bridges(true), Some(Vec::new()));
     }
 
     #[test]
     fn no_zone_failure_is_promised_while_one_zone_has_all_bridges() {
-        assert_eq!(without_two_bridges(false), None);
+        assert_eq!(after_losing_two_bridges(false), None);
     }
 
     #[test]

@@ -150,7 +150,7 @@ async fn calls_of_first_zone(world: &World, period: Duration) -> BTreeMap<String
     calls
 }
 
-/// A call costs each side about 270 bytes with its TCP segments, so 40 a minute are 0.5 GB a month.
+/// A call costs each side about 270 bytes with its TCP segments, so the limit of 40 calls per minute equals 0.5 GB per month.
 #[test]
 fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();

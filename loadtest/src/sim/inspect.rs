@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time allowed for the trim worker to get to an entry that is due.
+/// The time allowed for the trim worker, which replaces full copies with erasure-coded fragments, to process a due queue entry.
 const TRIM_PASS: Duration = Duration::from_secs(10);
 
 /// The contents of all nodes. Fails if the cluster is not quiescent yet, or cannot be read.
@@ -72,7 +72,7 @@ pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<
     Ok(ClusterView { layout: (*layout).clone(), nodes })
 }
 
-/// Describes the rows of running nodes, in the partitions that they hold, which are not sealed under `generation`.
+/// Reports the rows whose encryption key generation differs from `generation`. Covers only running nodes and the partitions assigned to them.
 pub(super) fn rows_of_other_generations(
     world: &World,
     generation: Generation,
@@ -183,7 +183,7 @@ async fn inspect_node(
         {
             continue;
         }
-        // Ignore recent trim entries, because every block scan queues the copies that are too small for erasure coding again. `check::copies` reports
+        // Ignore recent trim entries, because every block scan requeues the copies that are too small for erasure coding. `check::copies` reports
         // full copies that should have been trimmed to a fragment.
         let age = Duration::from_millis(node.env.wall_millis().abs_diff(entry.queued_ms));
         if matches!(entry.work, Work::TrimBlock { .. }) && age < world.knobs.workers.block_grace + TRIM_PASS {
@@ -345,16 +345,16 @@ impl Reader<'_> {
         {
             state.is_retained = !state.live;
         }
-        let (all, one) = (self.counts.entry(row.partition_key()).or_default(), row.counts());
-        all.objects += one.objects;
-        all.bytes += one.bytes;
-        all.uploads += one.uploads;
-        all.parts += one.parts;
-        all.part_bytes += one.part_bytes;
-        all.items += one.items;
-        all.conflicts += one.conflicts;
-        all.values += one.values;
-        all.value_bytes += one.value_bytes;
+        let (total, added) = (self.counts.entry(row.partition_key()).or_default(), row.counts());
+        total.objects += added.objects;
+        total.bytes += added.bytes;
+        total.uploads += added.uploads;
+        total.parts += added.parts;
+        total.part_bytes += added.part_bytes;
+        total.items += added.items;
+        total.conflicts += added.conflicts;
+        total.values += added.values;
+        total.value_bytes += added.value_bytes;
     }
 
     fn rows(&mut self) -> anyhow::Result<()> {

@@ -13,10 +13,10 @@ use std::sync::Arc;
 pub(super) type Answer = Result<(Bytes, Body), RpcError>;
 
 pub(super) trait Interceptor: Send + Sync + Sized + 'static {
-    fn intercept(&self, call: Incoming, honest: &dyn Handler) -> impl Future<Output = Answer> + Send;
+    fn intercept(&self, call: Incoming, inner: &dyn Handler) -> impl Future<Output = Answer> + Send;
 
-    fn wrap(self, honest: Arc<dyn Handler>) -> Arc<dyn Handler> {
-        Arc::new(Intercepted { interceptor: self, honest })
+    fn wrap(self, inner: Arc<dyn Handler>) -> Arc<dyn Handler> {
+        Arc::new(Intercepted { interceptor: self, inner })
     }
 }
 
@@ -26,28 +26,28 @@ pub(super) fn request<M: Message>(head: &[u8]) -> Result<M, MessageError> {
 
 struct Intercepted<I> {
     interceptor: I,
-    honest: Arc<dyn Handler>,
+    inner: Arc<dyn Handler>,
 }
 
 #[async_trait]
 impl<I: Interceptor> Handler for Intercepted<I> {
     async fn handle(&self, call: Incoming) -> Answer {
-        self.interceptor.intercept(call, &*self.honest).await
+        self.interceptor.intercept(call, &*self.inner).await
     }
 
     fn connected(&self, connection: &Connection<'_>) {
-        self.honest.connected(connection);
+        self.inner.connected(connection);
     }
 
     fn disconnected(&self, number: u64) {
-        self.honest.disconnected(number);
+        self.inner.disconnected(number);
     }
 
     fn bridge(&self) -> Option<&Bridge> {
-        self.honest.bridge()
+        self.inner.bridge()
     }
 
     fn registrar(&self) -> Option<&dyn Registrar> {
-        self.honest.registrar()
+        self.inner.registrar()
     }
 }

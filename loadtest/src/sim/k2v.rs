@@ -277,7 +277,7 @@ impl Items {
         Ok(item.is_some())
     }
 
-    /// Runs one step of a follower, and returns the next marker.
+    /// Polls a range once for a follower, and returns the marker at which the next poll resumes.
     async fn follow(
         &self,
         actor: &str,
@@ -462,21 +462,21 @@ impl Follower {
 /// Checks a quiescent cluster: every gateway reads every item, a write with a token supersedes all other values, and polls wake.
 pub(super) async fn check_quiescent(items: &Items) {
     let world = &items.world;
-    let fault = |gateway: usize, what: String| {
+    let fail = |gateway: usize, what: String| {
         world.fail_run(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"));
     };
     for gateway in 0..world.knobs.gateways.len() {
         let mut known = SeenTokens::new();
         if let Err(failure) = index(items, gateway).await {
-            fault(gateway, format!("the index fails: {failure}"));
+            fail(gateway, format!("the index fails: {failure}"));
         }
         for p in PARTITION_KEYS {
             if let Err(failure) = items.range("t", gateway, p, 2, &mut known).await {
-                fault(gateway, format!("a range fails: {failure}"));
+                fail(gateway, format!("a range fails: {failure}"));
             }
             for s in SORT_KEYS {
                 if let Err(failure) = items.read("t", gateway, p, s, &mut known).await {
-                    fault(gateway, format!("a read fails: {failure}"));
+                    fail(gateway, format!("a read fails: {failure}"));
                 }
             }
         }
@@ -495,12 +495,12 @@ pub(super) async fn check_quiescent(items: &Items) {
         };
         let ((update, took), written) = tokio::join!(biased; woken, written);
         if written.is_none() || !matches!(update, Ok(true)) || took > WAKE_TIMEOUT {
-            fault(gateway, format!("write {written:?}, poll {update:?} after {took:.1?}"));
+            fail(gateway, format!("write {written:?}, poll {update:?} after {took:.1?}"));
         }
         let item = items.read("t", other, p, s, &mut known).await;
         let expected: BTreeSet<u64> = written.into_iter().collect();
         if !item.as_ref().is_ok_and(|item| values_of(item.as_ref()) == expected) {
-            fault(gateway, format!("[{}] should hold only {expected:?}: {item:?}", name(p, s)));
+            fail(gateway, format!("[{}] should hold only {expected:?}: {item:?}", name(p, s)));
         }
     }
 }

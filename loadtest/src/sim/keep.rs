@@ -1,5 +1,5 @@
-//! The versioning workload: many clients concurrently put and delete a few keys, and delete, hold and update single versions. [`check::versions`]
-//! checks the responses. At the end every version is read, and each must be explained by a client's write.
+//! The versioning workload: many clients concurrently put and delete a few keys, and delete, update and set legal holds on single versions.
+//! [`check::versions`] checks the responses. At the end every version is read, and each must be explained by a client's write.
 
 use super::clients::{CONTENDED, Failure, SimContext};
 use super::content::{ContentSpec, body, read};
@@ -44,7 +44,7 @@ struct KeyHistory {
 #[derive(Clone, Default)]
 pub(super) struct VersionLog {
     keys: Arc<Mutex<BTreeMap<String, KeyHistory>>>,
-    numbers: Arc<AtomicU64>,
+    next_update_id: Arc<AtomicU64>,
 }
 
 /// The outcome of a write as its client sees it.
@@ -258,7 +258,7 @@ impl Actor<'_> {
     }
 
     async fn append_update_id(&self, version: VersionId) {
-        let number = self.records.numbers.fetch_add(1, Ordering::Relaxed);
+        let number = self.records.next_update_id.fetch_add(1, Ordering::Relaxed);
         let change = move |metadata: &mut ObjectMetadata| {
             let mut update_ids = update_ids_of(metadata);
             // Keep the update idempotent, because a retry may apply it to the result of the first attempt.
@@ -374,18 +374,18 @@ impl Actor<'_> {
 
     /// Reads all versions after all requests have ended. Each must be explained by a client's write.
     async fn check_quiescent(&self) {
-        let fault = |what: &str, failure: Failure| {
+        let fail = |what: &str, failure: Failure| {
             let (gateway, key) = (self.gateway, self.key);
             self.ctx.world.fail_run(format!(
                 "gateway {gateway}: {what} of [{key}] fails on a quiescent cluster: {failure}"
             ));
         };
         if let Err(failure) = self.read_version(None).await {
-            fault("a read", failure);
+            fail("a read", failure);
         }
         let listed = match self.list(1000).await {
             Ok(listed) => listed,
-            Err(failure) => return fault("a listing", failure),
+            Err(failure) => return fail("a listing", failure),
         };
         let known = self.records.keys.lock().get(self.key).cloned().unwrap_or_default();
         let created: BTreeSet<VersionId> = known
@@ -396,12 +396,12 @@ impl Actor<'_> {
                 _ => None,
             })
             .collect();
-        let is_lost_marker = |event: &&Event| {
+        let is_unknown_delete = |event: &&Event| {
             event.op == VersionOp::Created { version: None, is_marker: true }
                 && event.outcome == Outcome::Unknown
         };
         // A delete with an unknown outcome can explain any number of markers, because a gateway that crashes may leave one for each attempt.
-        let has_unknown_delete = known.events.iter().any(|event| is_lost_marker(&event));
+        let has_unknown_delete = known.events.iter().any(|event| is_unknown_delete(&event));
         let unexplained = listed.iter().filter(|(id, is_marker)| *is_marker && !created.contains(id)).count();
         if unexplained > 0 && !has_unknown_delete {
             self.ctx
@@ -411,7 +411,7 @@ impl Actor<'_> {
             let metadata = match self.read_version(Some(version)).await {
                 Ok(metadata) => metadata.unwrap_or_default(),
                 Err(failure) => {
-                    fault(&format!("version {version}"), failure);
+                    fail(&format!("version {version}"), failure);
                     continue;
                 }
             };

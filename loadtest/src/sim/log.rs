@@ -27,7 +27,6 @@ impl Log {
         self.0.start.elapsed()
     }
 
-    /// Adds a line.
     pub(super) fn event(&self, actor: &str, what: impl std::fmt::Display) {
         let at = self.now().as_secs_f64();
         if self.0.echo {
@@ -37,7 +36,6 @@ impl Log {
         let _ = writeln!(self.0.text.lock(), "{at:>9.3} {actor:<4} {what}");
     }
 
-    /// All lines so far.
     pub(super) fn text(&self) -> String {
         self.0.text.lock().clone()
     }
@@ -46,7 +44,7 @@ impl Log {
 /// The actor name of fault events. [`filter_by_key`] always keeps these lines.
 pub(super) const FAULT: &str = "!";
 
-/// The hash that two runs of one seed have in common.
+/// Hashes a log, to check that two runs of one seed are identical.
 pub(super) fn hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex().to_string()
 }
@@ -65,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_s_history_has_its_lines_and_the_faults() {
+    fn filter_by_key_keeps_matching_lines_and_faults() {
         let text = "1.0 c1 put [a]\n1.1 ! crash s1\n1.2 c1 put [b]\n";
         assert_eq!(filter_by_key(text, "a"), "  1.0 c1 put [a]\n  1.1 ! crash s1\n");
         assert_ne!(hash(text), hash("other"));

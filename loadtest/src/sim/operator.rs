@@ -31,13 +31,13 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a node's messages stay delayed in a layout churn run.
 const SYNCED_PHASE_DELAY: Duration = Duration::from_secs(6);
 
-/// A change of the layout, by host.
+/// A layout change. `Assign` holds the host, its zone and its capacity.
 #[derive(Clone, Debug)]
 enum Change {
     Assign(HostId, usize, u64),
     Remove(HostId),
     Replace { old: HostId, new: HostId, zone: usize },
-    Copies(usize),
+    ReplicationFactor(usize),
 }
 
 /// Roles by host, as the newest layout has them.
@@ -81,7 +81,7 @@ fn stage(world: &World, staged: &mut StagedChanges, stamp: Stamp, change: &Chang
             set(old, None);
             set(new, Some(role(zone, 1 << 40)));
         }
-        Change::Copies(replication_factor) => {
+        Change::ReplicationFactor(replication_factor) => {
             let zone_redundancy = ZoneRedundancy::Maximum;
             staged.stage_parameters(Parameters { replication_factor, zone_redundancy, coding: false }, stamp);
         }
@@ -149,12 +149,11 @@ fn draw(world: &World, random: &mut StdRng, assignment: &Assignment) -> Option<C
                 1 << random.random_range(38..42),
             ))
         }
-        _ if assignment.copies == 5 => Some(Change::Copies(3)),
-        _ => (assignment.live_nodes(world) >= 5).then_some(Change::Copies(5)),
+        _ if assignment.copies == 5 => Some(Change::ReplicationFactor(3)),
+        _ => (assignment.live_nodes(world) >= 5).then_some(Change::ReplicationFactor(5)),
     }
 }
 
-/// A gateway that is up.
 pub(super) fn any_running_gateway(world: &World, random: &mut StdRng) -> Option<(usize, RunningGateway)> {
     let running_gateways: Vec<(usize, RunningGateway)> = (0..world.knobs.gateways.len())
         .filter_map(|gateway| world.running_gateway(gateway).map(|daemon| (gateway, daemon)))
@@ -313,8 +312,8 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
 /// layout arrive under the new one. Once the data is copied, it also delays one node's messages, which prolongs the phase in which both replica sets
 /// are active.
 async fn layout_churn(world: &World, random: &mut StdRng, endpoint: &(usize, RunningGateway)) {
-    let first = world.knobs.storage.len();
-    links::clear_send_delay(world, first + endpoint.0);
+    let first_gateway = world.knobs.storage.len();
+    links::clear_send_delay(world, first_gateway + endpoint.0);
     let active = match current(&endpoint.1).await {
         Ok(active) if active.phase == Phase::Stable && active.queued.is_empty() => active,
         Ok(_) => return,
@@ -325,7 +324,7 @@ async fn layout_churn(world: &World, random: &mut StdRng, endpoint: &(usize, Run
     };
     let changes = replace_all(world, &Assignment::of(world, active.newest()));
     let mut others = world.victims(false, true);
-    others.retain(|host| *host != first + endpoint.0);
+    others.retain(|host| *host != first_gateway + endpoint.0);
     if let Some(delayed) = any(random, &others) {
         let duration = Duration::from_millis(random.random_range(8_000..12_000));
         links::delay_sends(world, random, delayed, 4_000, duration);
@@ -358,11 +357,11 @@ async fn wait_until_synced(world: &World, version: u64) -> bool {
     false
 }
 
-/// Whether changes may come into force together or in any order.
+/// Whether the changes are safe to apply together or in any order.
 fn compatible(assignment: &Assignment, changes: &[&Change]) -> bool {
     // Two changes that each take a node away might leave too few. Adding a node is always safe.
     let removes_node = |change: &&&Change| {
-        matches!(change, Change::Remove(_) | Change::Replace { .. } | Change::Copies(_))
+        matches!(change, Change::Remove(_) | Change::Replace { .. } | Change::ReplicationFactor(_))
             || matches!(change, Change::Assign(host, ..) if assignment.roles.contains_key(host))
     };
     changes.iter().filter(removes_node).count() < 2
@@ -427,7 +426,7 @@ async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), accep
     if !gone.is_empty() {
         let mut changes: Vec<Change> = gone.into_iter().map(Change::Remove).collect();
         if assignment.live_nodes(world) < assignment.copies {
-            changes.push(Change::Copies(3));
+            changes.push(Change::ReplicationFactor(3));
         }
         log_result(world, apply(world, endpoint, &changes).await);
         return false;

@@ -335,10 +335,10 @@ pub struct Options {
     pub bug: Option<Bug>,
     /// Defaults to the workload that exposes the bug, or else to objects.
     pub workload: Option<Workload>,
-    /// Clients that use K2V, too.
+    /// Also runs clients of the K2V key-value API.
     pub k2v: bool,
     pub redundancy: Redundancy,
-    /// The run ends with accidents of operators and machines, instead of the loss of one zone.
+    /// The run ends with operator mistakes and machine failures, instead of the loss of one zone.
     pub accidents: bool,
     /// A further client uses retention, snapshots and lifecycle rules, and deletes buckets.
     pub archive: bool,
@@ -376,20 +376,20 @@ pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
 impl Options {
     /// The arguments of `hayloft-loadtest sim` that make this run.
     pub fn arguments(&self) -> String {
-        let is_common = !self.shares;
+        let is_ordinary_run = !self.shares;
         let number = |number: Option<u64>| number.map(|number| number.to_string());
         let flag = |flag: Option<bool>| flag.map(|flag| flag.to_string());
         let values = [
             ("seconds", number(self.seconds)),
             ("nodes", number(self.nodes.map(|nodes| nodes as u64))),
             ("bug", self.bug.as_ref().map(name_of)),
-            ("workload", is_common.then(|| name_of(&self.workload()))),
-            ("k2v", flag(is_common.then_some(self.k2v))),
-            ("redundancy", is_common.then(|| name_of(&self.redundancy))),
-            ("archive", flag(is_common.then_some(self.archive))),
-            ("commands", flag(is_common.then_some(self.commands))),
-            ("points", flag(is_common.then_some(self.points))),
-            ("accidents", flag(is_common.then_some(self.accidents))),
+            ("workload", is_ordinary_run.then(|| name_of(&self.workload()))),
+            ("k2v", flag(is_ordinary_run.then_some(self.k2v))),
+            ("redundancy", is_ordinary_run.then(|| name_of(&self.redundancy))),
+            ("archive", flag(is_ordinary_run.then_some(self.archive))),
+            ("commands", flag(is_ordinary_run.then_some(self.commands))),
+            ("points", flag(is_ordinary_run.then_some(self.points))),
+            ("accidents", flag(is_ordinary_run.then_some(self.accidents))),
             ("feed", flag(self.feed)),
             ("members", self.members.as_ref().map(name_of)),
             ("nat", flag(self.nat)),

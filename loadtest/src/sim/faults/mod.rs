@@ -1,6 +1,6 @@
 //! Fault injection. The seed determines the faults and their timing.
 //!
-//! Fault model, one file for each kind of thing that breaks:
+//! Fault model, with one module per category:
 //! - [`links`]: links cut one way or both (a host, a zone, a pair), connections reset, packets delayed for seconds;
 //! - [`crash`]: hosts that crash with or without resetting their connections and restart with only synced data, disks that stop
 //!   in the middle of an operation before such a crash, failed syncs, power cuts of the whole cluster;

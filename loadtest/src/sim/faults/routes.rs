@@ -11,11 +11,11 @@ use std::time::Duration;
 
 /// A router forgets its mappings, for one host or for its whole zone.
 pub(super) fn mappings_lost(world: &World, random: &mut StdRng) {
-    let mut inside = world.victims(true, true);
-    let Some(host) = any(random, &inside) else { return };
+    let mut behind_router = world.victims(true, true);
+    let Some(host) = any(random, &behind_router) else { return };
     let (zone, whole_zone) = (world.zone(host), random.random_bool(0.5));
-    inside.retain(|other| *other == host || (whole_zone && world.zone(*other) == zone));
-    for host in inside {
+    behind_router.retain(|other| *other == host || (whole_zone && world.zone(*other) == zone));
+    for host in behind_router {
         world.log.event(FAULT, format!("the NAT mappings of {} vanish", world.name(host)));
         for outside in world.hosts().filter(|other| world.zone(*other) != zone) {
             world.network.drop_mappings(host, outside);

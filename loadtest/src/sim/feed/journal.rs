@@ -100,7 +100,7 @@ impl Ticket {
         self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
-        // Webhooks receive a metadata change only if it is named as an operation on tags or ACLs.
+        // Webhooks receive a metadata change only if its operation name is a tagging or ACL operation.
         let operation = if self.kind == ChangeKind::Metadata { "PutObjectTagging" } else { "" };
         let cause =
             Cause { operation: operation.into(), request_id: self.request.to_string(), ..Cause::default() };

@@ -51,7 +51,7 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    /// Starts the consumers that the seed has drawn, before any fault. `None` in a run without a feed.
+    /// Starts the consumers selected for this run, before any fault is injected. `None` in a run without a feed.
     pub(super) async fn start(ctx: &SimContext) -> anyhow::Result<Option<Self>> {
         let Some(knobs) = ctx.world.knobs.feed else { return Ok(None) };
         Self::start_with(ctx, knobs).await.map(Some)
@@ -128,7 +128,7 @@ impl Consumers {
         let events = self.shared.events();
         Ok(self.shared.ctx.journal.read(|writes| {
             let last =
-                objects.iter().filter_map(|(key, now)| check::wrong_last_event(writes, &events, key, now));
+                objects.iter().filter_map(|(key, state)| check::wrong_last_event(writes, &events, key, state));
             let (incorrect, misordered) =
                 (check::wrong_events(writes, &events), check::misordered(writes, &events));
             vec![undelivered, unnoticed, incorrect, misordered, last.collect()]

@@ -67,7 +67,7 @@ impl OtherStore {
         Arc::new(Self { shared, state: Mutex::new(state) })
     }
 
-    /// The connector of a gateway that starts.
+    /// Returns a connector with a new connection number. Called each time a gateway starts.
     pub(super) fn connector(self: &Arc<Self>) -> Arc<dyn Connector> {
         let mut state = self.state.lock();
         state.connections += 1;
@@ -133,9 +133,9 @@ impl Connection {
             shared.log("copy", format!("[{key}] becomes {:?} by {}", current(object.as_ref()), self.number));
             shared.ctx.tally(if object.is_some() { "replication: put" } else { "replication: delete" });
             let entry = state.keys.entry(key.to_owned()).or_default();
-            let follows_another =
+            let caller_changed =
                 entry.last_caller.replace(self.number).is_some_and(|last| last != self.number);
-            entry.overtaken = follows_another.then(|| current(entry.object.as_ref()));
+            entry.overtaken = caller_changed.then(|| current(entry.object.as_ref()));
             entry.object = object;
             if let Some(head) = &mut entry.object {
                 head.version.modified_ms = shared.ctx.world.tester.wall_millis();

@@ -32,7 +32,7 @@ struct State {
     stored: Option<Cursor>,
     /// The events and gaps received up to `saved`.
     received: Received,
-    /// The date and the write of each event after `saved`.
+    /// For each event after `saved`: its date (position in the feed) and the journal position of its write.
     unsaved: Vec<(u64, usize)>,
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// The pause before a consumer tries again after an error, or connects to another gateway.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-/// An event's date, sequencer and write.
+/// An event's date (position in the feed), its sequencer, and the journal position of its write.
 type EventId = (u64, Stamp, Option<usize>);
 
 /// A task that is aborted when this is dropped.

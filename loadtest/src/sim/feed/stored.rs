@@ -29,7 +29,7 @@ pub(super) fn rows(world: &World, bucket: BucketId, host: HostId) -> anyhow::Res
     Ok(rows)
 }
 
-/// Records the dates of events before trimming deletes them. The checks need the dates to tell which missing writes a reported gap covers.
+/// Records each event's date (position in the feed) before it is trimmed. The checks need the dates to tell which missing writes a gap covers.
 pub(super) async fn sample(shared: Arc<Shared>) {
     let (world, bucket) = (&shared.ctx.world, shared.bucket.id());
     let (mut known, mut sampled_at) = (BTreeSet::new(), Duration::ZERO);

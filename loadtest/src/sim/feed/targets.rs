@@ -38,8 +38,8 @@ pub(super) fn subscribers(knobs: FeedKnobs) -> impl Iterator<Item = String> {
         (knobs.has_webhook, SubscriberKind::Notification, WEBHOOK),
         (knobs.has_replication, SubscriberKind::Replication, STORE),
     ];
-    let drawn = all.into_iter().filter(|(is_drawn, ..)| *is_drawn);
-    drawn.map(|(_, kind, target)| Subscriber { kind, target: target.into() }.name())
+    let enabled = all.into_iter().filter(|(is_enabled, ..)| *is_enabled);
+    enabled.map(|(_, kind, target)| Subscriber { kind, target: target.into() }.name())
 }
 
 /// Defines a target, and makes the bucket use it.
@@ -56,7 +56,7 @@ async fn configure<S: Setting>(
     control.set_setting(bucket, S::NUMBER, Some(document)).await.map(drop)
 }
 
-/// Replicates a bucket with its deletions. All targets lead to the same simulated bucket.
+/// Enables replication of a bucket, including deletions. Every target name maps to the same simulated remote bucket.
 pub(in crate::sim) async fn replicate(
     daemon: &RunningGateway,
     bucket: BucketId,
@@ -73,7 +73,7 @@ pub(in crate::sim) async fn replicate(
 }
 
 impl Targets {
-    /// Starts the targets and the delivery on every gateway, if the seed has drawn any target.
+    /// Starts the targets and the delivery on every gateway, if the run has any target.
     pub(super) async fn start(shared: &Arc<Shared>) -> anyhow::Result<(Arc<Self>, Vec<Task>)> {
         let (receiver, store) = (Receiver::new(shared.clone()), OtherStore::new(shared.clone()));
         let (world, knobs) = (&shared.ctx.world, shared.knobs);

@@ -137,13 +137,13 @@ fn a_fence_must_reach_the_new_nodes_of_a_layout_change() {
 /// The writer's events reach node 0 long before the other nodes. In the first case node 0 is in the reader's quorum. In the second it only notifies
 /// the reader of new events.
 #[test]
-fn a_reader_does_not_keep_overtaking_a_distant_writer() {
-    for to_first_node in [1, 20] {
+fn reader_fences_do_not_starve_a_distant_writer() {
+    for reader_latency_ms in [1, 20] {
         let cluster =
             QuietCluster::with(|knobs| knobs.domain.index_shards = 1).gateways(&[Duration::ZERO; 2]);
         cluster.run(|ctx| async move {
             let world = &ctx.world;
-            for (gateway, delays) in world.gateway_hosts().zip([[1, 400, 400], [to_first_node, 5, 5]]) {
+            for (gateway, delays) in world.gateway_hosts().zip([[1, 400, 400], [reader_latency_ms, 5, 5]]) {
                 for (node, delay) in delays.into_iter().enumerate() {
                     world.network.set_latency(gateway, node, Duration::from_millis(delay), Duration::ZERO);
                 }

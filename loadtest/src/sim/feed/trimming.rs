@@ -60,7 +60,7 @@ pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The most events that a node has of one shard.
+/// The number of events in the largest feed shard on `host`.
 fn largest_shard(shared: &Shared, host: usize) -> anyhow::Result<Option<u64>> {
     let mut rows = stored::rows(&shared.ctx.world, shared.bucket.id(), host)?;
     rows.retain(|row| matches!(row.entry, FeedEntry::Event { .. }));

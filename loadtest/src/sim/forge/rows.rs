@@ -303,7 +303,7 @@ impl Forgeable for K2vItemRow {
     }
 }
 
-/// Only events with a body are forged: marks, cursors and withdrawals are not authenticated.
+/// Only events with a body are forged: a shard's watermarks, cursors and withdrawn events are not authenticated.
 impl Forgeable for FeedRow {
     fn flip(&mut self, choice: usize) {
         let FeedEntry::Event { date, stamp, state } = &mut self.entry else { return };

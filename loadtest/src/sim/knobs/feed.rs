@@ -36,12 +36,12 @@ impl Knobs {
             _ => {}
         }
         // With a planted bug, enable only the consumers and retention limits that expose it.
-        let eager = FeedKnobs { readers: 2, ..FeedKnobs::default() };
+        let readers_only = FeedKnobs { readers: 2, ..FeedKnobs::default() };
         self.feed = Some(match options.bug {
-            Some(Bug::DropBeforeGone) => FeedKnobs { trimming: Beyond(1), ..eager },
+            Some(Bug::DropBeforeGone) => FeedKnobs { trimming: Beyond(1), ..readers_only },
             Some(Bug::CursorBeforeDelivery) => FeedKnobs { has_webhook: true, ..FeedKnobs::default() },
             Some(Bug::NoSecondRead) => FeedKnobs { has_replication: true, ..FeedKnobs::default() },
-            Some(bug) if bug.needs() == Needs::Feed => eager,
+            Some(bug) if bug.needs() == Needs::Feed => readers_only,
             _ => drawn,
         });
     }

@@ -103,7 +103,7 @@ impl Knobs {
         }
     }
 
-    /// Turns on the mechanisms of a large cluster, and makes the run cheap. The faults stay as they were drawn.
+    /// Lowers the size thresholds so that a few nodes behave like a large cluster, and shortens the run. The fault settings are unchanged.
     pub(super) fn draw_large(&mut self, options: &Options) {
         let random = &mut rng(options.seed, "large");
         let (strides, idle) = (pick(random, &[1, 1, 2]), Duration::from_secs(pick(random, &[8, 20])));

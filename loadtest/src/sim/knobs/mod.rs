@@ -1,4 +1,4 @@
-//! The knobs: the parameters that a seed determines before a run: hosts, zones, latencies, and deliberately small or unusual settings.
+//! Knobs are the parameters that a seed determines before a run: hosts, zones, latencies, and deliberately small or unusual settings.
 
 mod consumers;
 mod encryption;
@@ -173,7 +173,7 @@ impl Knobs {
         self.victims.as_ref().is_none_or(|victims| victims.contains(&host))
     }
 
-    /// Whether references of versions that were never committed must be gone in the end.
+    /// Whether the block references of versions that were never committed must be garbage collected by the end of the run.
     pub(super) fn waits_for_uncommitted(&self) -> bool {
         self.collects_uncommitted
     }
@@ -187,7 +187,7 @@ impl Knobs {
     /// with errors and backoff in between.
     pub(super) fn convergence_timeout(&self) -> Duration {
         let workers = &self.workers;
-        let chain = workers.drop_delay
+        let total_delay = workers.drop_delay
             + 4 * workers.takeover_delay
             + 2 * workers.block_grace
             + if self.keeps_tombstones() { Duration::ZERO } else { workers.tombstone_delay }
@@ -198,7 +198,7 @@ impl Knobs {
         // Allow twice the age, because an entry dated in the future by a wrong clock starts to age only when the node notices the error.
         let uncommitted =
             if self.collects_uncommitted { 2 * workers.uncommitted_age } else { Duration::ZERO };
-        Duration::from_mins(5) + 2 * chain + uncommitted
+        Duration::from_mins(5) + 2 * total_delay + uncommitted
     }
 
     /// Whether all tombstones outlive the run.
@@ -303,9 +303,9 @@ impl Knobs {
             .with_if(PlantedBug::GatewayIgnoresLocks, only_nodes_check_locks)
             // The checker of conditional writes assumes that each write happens at most once.
             .with_if(PlantedBug::NeverRepeat, conditional);
-        let promises = &mut rng(options.seed, "promises");
-        let cas_clients = if conditional { promises.random_range(3..=8) } else { 0 };
-        let promise_keep = Duration::from_secs(pick(promises, &[130, 600, 3600]));
+        let cas_rng = &mut rng(options.seed, "promises");
+        let cas_clients = if conditional { cas_rng.random_range(3..=8) } else { 0 };
+        let promise_keep = Duration::from_secs(pick(cas_rng, &[130, 600, 3600]));
         let bits = pick(&mut rng(options.seed, "partitions"), &[1, 3, 4, 4, 4, 5, 8]);
         Self {
             storage,

@@ -14,6 +14,7 @@ pub(in crate::sim) const CAPACITIES: [u64; 3] = [1 << 38, 1 << 39, 1 << 40];
 pub(in crate::sim) enum Shape {
     /// Coding is off until the operator's first change.
     Copies,
+    /// Blocks are erasure coded into two data fragments and one parity fragment.
     Halves,
     /// Zones have unequal capacity, so some partitions use fragments and others two full copies.
     Mixed,
@@ -46,10 +47,11 @@ pub(in crate::sim) struct ShareKnobs {
     pub(in crate::sim) shape: Shape,
     /// The capacity of each node in the initial layout.
     pub(in crate::sim) capacities: Vec<u64>,
+    /// The bytes of blocks that the witness may hold temporarily.
     pub(in crate::sim) spool: u64,
     /// The compression level of each gateway.
     pub(in crate::sim) compression: Vec<Option<i32>>,
-    /// The fraction of writes that ask for the coded class.
+    /// The fraction of writes that request the erasure-coded storage class.
     pub(in crate::sim) coded: f64,
     /// Layout changes in a round.
     pub(in crate::sim) changes: u32,
@@ -57,7 +59,7 @@ pub(in crate::sim) struct ShareKnobs {
     pub(in crate::sim) trim_crashes: u32,
     /// Nodes flip bits in parity fragments before they write them.
     pub(in crate::sim) flips_bits: bool,
-    /// A client completes an upload of two parts. That is rare, because the first has 5 MiB.
+    /// Whether a client completes a two-part upload. Few runs do, because the 5 MiB first part is slow to simulate.
     pub(in crate::sim) has_large_upload: bool,
     /// A data loss on one node. It is injected in a separate round, and repaired before the zone is destroyed.
     pub(in crate::sim) loss: Option<Loss>,

@@ -112,7 +112,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_shape_meets_every_trigger_and_a_majority_survives() {
+    fn seeds_cover_every_shape_and_trigger_pair_and_a_majority_survives() {
         let (mut pairs, mut losses) = (BTreeSet::new(), BTreeSet::new());
         for seed in 0..200 {
             let knobs = Knobs::draw(&Options { seed, shares: true, ..Options::default() });

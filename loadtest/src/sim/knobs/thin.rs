@@ -29,7 +29,7 @@ impl ThinLinks {
 }
 
 impl Knobs {
-    /// The unit of the sizes of ordinary objects. It is the block size, except on thin links, where only `transfers` writes whole blocks.
+    /// The unit by which object sizes are scaled: the block size, or 16 KiB on slow links, where only the `transfers` workload writes full blocks.
     pub(in crate::sim) fn size_unit(&self) -> u64 {
         if self.thin.is_some() { SIZE_UNIT } else { self.domain.block_size as u64 }
     }

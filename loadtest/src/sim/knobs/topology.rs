@@ -36,7 +36,7 @@ pub(in crate::sim) struct EncryptionKnobs {
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct MemberKnobs {
     pub(in crate::sim) kind: Members,
-    /// A node that accepts connections from everywhere, and is the registrar of all invitations.
+    /// A node that accepts connections from everywhere, and acts as the registrar: it admits the machines that present a join token.
     pub(in crate::sim) anchor: HostId,
     /// Nodes that may only relay connections for hosts behind NAT.
     pub(in crate::sim) bridges: Vec<HostId>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct History {
-    /// The nodes that may have accepted each genuine proposal, by its digest. A cancelled call does not tell whether they did.
+    /// The nodes that received each genuine proposal, by its digest. All count as voters, because the outcome of a cancelled call is unknown.
     votes: BTreeMap<Hash, BTreeSet<NodeId>>,
     committed: BTreeMap<u64, Arc<ActiveLayout>>,
     /// The oldest epoch that each gateway may adopt: the minimum of its saved epoch and the epochs that nodes have held since the gateway started.

@@ -66,7 +66,7 @@ impl Liar<'_> {
         let newest = current.newest();
         let repeated = || Layout { version: newest.version + 1, ..newest.clone() };
         let next =
-            self.random.random_bool(0.3).then(|| self.sole_node(newest)).flatten().unwrap_or_else(repeated);
+            self.random.random_bool(0.3).then(|| self.liar_only_layout(newest)).flatten().unwrap_or_else(repeated);
         let layout = current
             .apply(Layout { applied_by: self.random.random(), ..next })
             .unwrap_or_else(|_| (*current).clone());
@@ -78,7 +78,7 @@ impl Liar<'_> {
     }
 
     /// The version after `newest` that moves all data to the liar.
-    fn sole_node(&self, newest: &Layout) -> Option<Layout> {
+    fn liar_only_layout(&self, newest: &Layout) -> Option<Layout> {
         let parameters =
             Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
         let roles = [(self.id(), Role { capacity: 1 << 40, ..false_role() })].into();

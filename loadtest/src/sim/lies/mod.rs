@@ -49,7 +49,7 @@ pub(super) enum Lying {
 
 impl Lying {
     /// Returns the counter name for `method`, and the fraction of its replies that are false.
-    fn in_replies_to(self, method: u16) -> Option<(&'static str, f64)> {
+    fn false_reply_rate(self, method: u16) -> Option<(&'static str, f64)> {
         let (membership, reads) = match self {
             Self::Off => return None,
             Self::WhileSettling => (0.2, 0.0),
@@ -157,7 +157,7 @@ impl Lies {
         std::mem::take(&mut self.state.lock().violations)
     }
 
-    /// Lets a liar make a message. `None` if it is not running.
+    /// Builds a false message by calling `lie` with the state of `host`. Returns `None` if that host is not running.
     pub(super) fn forge_message<T>(&self, host: HostId, lie: impl FnOnce(&mut Liar<'_>) -> T) -> Option<T> {
         let mut state = self.state.lock();
         let State { nodes, random, history, proposal, .. } = &mut *state;
@@ -234,7 +234,7 @@ impl Receiver {
     /// Decides whether a reply is false, and counts it.
     fn draw_lie(&self, peer: NodeId, method: u16) -> bool {
         let mut state = self.lies.state.lock();
-        let Some((name, fraction)) = state.lying.in_replies_to(method) else { return false };
+        let Some((name, fraction)) = state.lying.false_reply_rate(method) else { return false };
         let is_lie = state.liars.contains(&self.host)
             && state.verifiers.contains(&peer)
             && state.random.random_bool(fraction);

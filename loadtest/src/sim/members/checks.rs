@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The time allowed for all members to save the roster. A failed save is retried within a minute.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Checks the rosters and the removed machines, and then switches those off.
+/// Checks the rosters and the removed machines, and then shuts the removed machines down.
 pub(in crate::sim) async fn check_quiescent(ctx: &SimContext) {
     let world = &ctx.world;
     if world.knobs.members.kind == Members::Secret {

@@ -46,7 +46,7 @@ pub(super) async fn convert(ctx: SimContext) {
     }
 }
 
-pub(super) async fn switch_over(ctx: SimContext) {
+pub(super) async fn require_signatures_later(ctx: SimContext) {
     let world = &ctx.world;
     let random = &mut world.rng("require signatures");
     for _ in 0..2 {

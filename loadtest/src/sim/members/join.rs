@@ -44,7 +44,7 @@ pub(super) enum Step {
     /// The request to inspect the token, or its response, is in flight.
     Inspecting,
     Inspected,
-    /// The application, or its answer, is on the way.
+    /// The join request, or its response, is in flight.
     Applying,
     /// The registrar writes the admission.
     SavingAdmission(WritePhase),
@@ -259,7 +259,7 @@ impl Join {
         Ok(())
     }
 
-    /// Repeats `hayloft join` until the machine holds a final answer.
+    /// Repeats `hayloft join` until the machine is admitted or gets a non-retryable error.
     pub(super) async fn apply(&self, token: &Token, host: HostId) -> Result<Joined, JoinError> {
         let world = &self.ctx.world;
         loop {

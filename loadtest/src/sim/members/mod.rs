@@ -38,7 +38,7 @@ pub(super) fn start(ctx: &SimContext) {
         world.spawn_round_task("conversion", convert::convert(ctx.clone()));
     }
     if world.knobs.members.signatures == Signatures::Later {
-        world.spawn_round_task("require signatures", convert::switch_over(ctx.clone()));
+        world.spawn_round_task("require signatures", convert::require_signatures_later(ctx.clone()));
     }
     for plan in &world.knobs.members.joins {
         world.spawn_round_task("join", join_and_leave(ctx.clone(), *plan));

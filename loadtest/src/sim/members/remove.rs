@@ -89,7 +89,7 @@ pub(super) async fn successful_calls(world: &World, removed: HostId, members: &[
     futures::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// Sends a message with a daemon's own pool. `None` if that daemon does not run.
+/// Sends an RPC through the connection pool of `from`. Returns `None` if that daemon is not running.
 pub(super) async fn call<M: Message>(
     world: &World,
     from: HostId,

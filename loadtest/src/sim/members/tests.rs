@@ -156,7 +156,7 @@ fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() 
 }
 
 #[test]
-fn connections_leave_a_bridge_that_was_removed() {
+fn connections_are_rerouted_when_their_bridge_is_removed() {
     let two_bridges = |knobs: &mut Knobs| {
         knobs.add_bridge(1, 0);
         knobs.add_bridge(2, 0);

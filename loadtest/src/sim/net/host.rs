@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
-/// Bytes that may be under way in one direction before the writer has to wait.
+/// Bytes that may be in flight in one direction before the writer has to wait.
 const MAX_IN_FLIGHT: usize = 1 << 20;
 /// How long a dial to an unresponsive host takes to fail.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -219,7 +219,7 @@ impl SimNet {
     fn dial_round_trip(&self, remote: HostId) -> Option<Duration> {
         let mut state = self.network.0.lock();
         let (forward, reverse) = ((self.host, remote), (remote, self.host));
-        let lost = state.closed.get(&forward) == Some(&Inbound::Dropped)
+        let lost = state.nat_blocked.get(&forward) == Some(&Inbound::Dropped)
             || state.is_cut(forward)
             || state.is_cut(reverse)
             || state.silent.contains(&remote);
@@ -247,7 +247,7 @@ impl Net for SimNet {
         let (accept, incarnation) = {
             let state = self.network.0.lock();
             let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
-            (accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.incarnation(remote))
+            (accept.filter(|_| !state.nat_blocked.contains_key(&(self.host, remote))), state.incarnation(remote))
         };
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
         let accept = accept.ok_or_else(refused)?;

@@ -25,7 +25,6 @@ use tokio::time::Instant;
 /// The default base latency and jitter of a link.
 const DEFAULT_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_micros(300));
 
-/// A host by number.
 pub(super) type HostId = usize;
 
 /// A directed link.
@@ -56,7 +55,7 @@ struct State {
     /// The directed links that are cut, with the number of active cuts of each.
     cut: BTreeMap<Link, usize>,
     /// Directed links on which no connection can be opened.
-    closed: BTreeMap<Link, Inbound>,
+    nat_blocked: BTreeMap<Link, Inbound>,
     latency: BTreeMap<Link, (Duration, Duration)>,
     /// Temporary extra delays, by link.
     extra: BTreeMap<Link, Duration>,
@@ -161,7 +160,7 @@ impl SimNetwork {
             start: Instant::now(),
             listeners: BTreeMap::new(),
             cut: BTreeMap::new(),
-            closed: BTreeMap::new(),
+            nat_blocked: BTreeMap::new(),
             latency: BTreeMap::new(),
             extra: BTreeMap::new(),
             silent: BTreeSet::new(),
@@ -189,16 +188,16 @@ impl SimNetwork {
 
     /// Puts the link's second host behind NAT, as seen from its first.
     pub(super) fn close(&self, link: Link, inbound: Inbound) {
-        self.0.lock().closed.insert(link, inbound);
+        self.0.lock().nat_blocked.insert(link, inbound);
     }
 
     /// Undoes [`SimNetwork::close`].
     #[cfg(test)]
     pub(super) fn open(&self, link: Link) {
-        self.0.lock().closed.remove(&link);
+        self.0.lock().nat_blocked.remove(&link);
     }
 
-    /// Silences the open connections between two hosts permanently. New ones work.
+    /// Drops the NAT mappings between two hosts. Their open connections stall permanently, but new connections work.
     pub(super) fn drop_mappings(&self, a: HostId, b: HostId) {
         let state = self.0.lock();
         let between = state.pipes.iter().filter(|(link, _)| [(a, b), (b, a)].contains(link));
@@ -213,7 +212,7 @@ impl SimNetwork {
         }
     }
 
-    /// Takes back one cut of each of these links.
+    /// Undoes one [`SimNetwork::cut`] on each of these links.
     pub(super) fn heal(&self, links: &[Link]) {
         let wakers = {
             let mut state = self.0.lock();
@@ -231,7 +230,7 @@ impl SimNetwork {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Makes everything from `a` to `b` take that much longer from now on.
+    /// Sets the additional one-way latency from `a` to `b`.
     pub(super) fn set_extra_delay(&self, a: HostId, b: HostId, extra: Duration) {
         self.0.lock().extra.insert((a, b), extra);
     }
@@ -298,7 +297,7 @@ impl SimNetwork {
         state.pipes.iter().filter(|(link, pipe)| hosts.contains(&link.0) && pipe.strong_count() > 1).count()
     }
 
-    /// Scans everything that is written from now on.
+    /// Scans all later traffic for leaked plaintext.
     pub(super) fn set_scanner(&self, scanner: Scanner) {
         self.0.lock().scanner = Some(scanner);
     }

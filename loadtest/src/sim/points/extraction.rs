@@ -82,16 +82,16 @@ impl<'a> Retirement<'a> {
 
     /// Whether extraction must reject a copy of a row that uses the key generation `generation`.
     ///
-    /// Only a retired generation is rejected. Retired plaintext always is. Retired ciphertext is rejected if this point has the complete partition,
+    /// Only rows of a retired generation are rejected. Such a row is rejected if it is plaintext, or if this point has the complete partition
     /// and the row has been re-encrypted or garbage collected there.
     fn rejects(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
         let is_retired = |generation: Option<Generation>| generation.is_some_and(|used| used < self.oldest);
-        let own = match self.point.model.get(Space::Table(table), key)? {
+        let generation_in_point = match self.point.model.get(Space::Table(table), key)? {
             Some(value) => generation_of(table, &Stored::parse(table, key, &value)?.short)?,
             None => None,
         };
         let is_complete = partition_of(key).is_some_and(|partition| self.complete.contains(&partition));
-        Ok(is_retired(generation) && (generation == Some(PLAINTEXT) || is_complete && !is_retired(own)))
+        Ok(is_retired(generation) && (generation == Some(PLAINTEXT) || is_complete && !is_retired(generation_in_point)))
     }
 }
 

@@ -75,7 +75,7 @@ impl NodeHistory {
     }
 
     /// Returns the points whose retention ends before the next poll, and forgets them.
-    pub(super) fn poll(&mut self, next_in: Duration) -> anyhow::Result<Vec<Point>> {
+    pub(super) fn poll(&mut self, poll_interval: Duration) -> anyhow::Result<Vec<Point>> {
         let world = self.ctx.world.clone();
         let (losses, now) = (world.losses(self.host), world.log.now());
         if std::mem::replace(&mut self.mirror_resets, losses.mirror_resets) != losses.mirror_resets {
@@ -94,7 +94,7 @@ impl NodeHistory {
             }
         }
         let is_ending =
-            |_: &u64, guarantee: &mut Guarantee| guarantee.until.is_some_and(|until| until <= now + next_in);
+            |_: &u64, guarantee: &mut Guarantee| guarantee.until.is_some_and(|until| until <= now + poll_interval);
         let ending: Vec<_> = self.guarantees.extract_if(.., is_ending).collect();
         Ok(ending.iter().filter_map(|(id, guarantee)| self.point(*id, guarantee)).collect())
     }

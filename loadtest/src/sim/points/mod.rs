@@ -153,7 +153,7 @@ fn check_quiescent_node(world: &World, host: HostId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The operator turns points on, and takes extra ones.
+/// Simulates an operator who enables recovery points and creates manual ones, until the time `until`.
 pub(super) async fn operate(ctx: SimContext, until: Duration) {
     let (world, random) = (&ctx.world, &mut ctx.world.rng("point commands"));
     let mut endpoint = Endpoint::EnableRecoveryPoints;

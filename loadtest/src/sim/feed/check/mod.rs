@@ -200,7 +200,7 @@ pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation>
     events.iter().filter_map(find_violation).collect()
 }
 
-/// The refused writes of which a consumer has an event.
+/// Reports the refused writes for which a consumer has received an event.
 pub(super) fn refused(writes: &[Write], received: &Received) -> Vec<Violation> {
     let all = received.writes.iter().map(|position| &writes[*position]);
     let refused = all.filter(|write| write.outcome == Outcome::Refused);
