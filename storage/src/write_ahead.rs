@@ -316,8 +316,8 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
 
 /// Whether the records of a disk that was missing can no longer be replayed, because they belong to an earlier layout epoch.
 ///
-/// Records that are read at the first startup after they were written need no such check. Adopting a layout syncs the engine, as does
-/// a write that is committed meanwhile, so writes of earlier epochs are either durable there or were refused.
+/// Records that are read at the first startup after they were written need no such check. Adopting a layout syncs the engine, and writes
+/// that commit during the adoption are synced too. Every write of an earlier epoch is therefore durable in the engine, or was refused.
 pub(crate) fn are_outdated(records: &[StoredRedo], epoch: u64) -> bool {
     records
         .iter()

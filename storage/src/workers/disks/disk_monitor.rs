@@ -39,11 +39,11 @@ async fn reopen_missing_disks(background: &Background) {
         return;
     }
     let (blocks, metadata) = (node.blocks.store.clone(), engine.clone());
-    let revived = node.env.run_blocking(move || {
+    let reopened = node.env.run_blocking(move || {
         data_disks::unindexed(&*metadata)
             .map(|unindexed| blocks.reopen_missing_disks(returned, &EngineIndex(metadata), &unindexed))
     });
-    match revived.await {
+    match reopened.await {
         Ok(Ok(true)) => {}
         Ok(Err(error)) => {
             return tracing::error!(%error, "cannot read which data disks are indexed; retrying");

@@ -62,8 +62,8 @@ impl Worker<Background> for MetadataCompaction {
         for stats in spaces.into_iter().filter(|stats| is_requested || should_compact(stats, is_removing)) {
             // The whole keyspace is rewritten before the old files are deleted.
             if !node.rows.metadata_space.has_free_space(stats.bytes) {
-                let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
-                if !is_requested && !should_compact(&known, is_removing) {
+                let known_dead_only = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
+                if !is_requested && !should_compact(&known_dead_only, is_removing) {
                     // Not an error: the unexamined bytes may all be new data, with nothing to reclaim.
                     continue;
                 }

@@ -56,7 +56,7 @@ impl Worker<Background> for Rebalance {
             if round.disks == disk_weights && !round.is_due(now) {
                 return Ok(Next::After(IDLE_INTERVAL));
             }
-            let total = entries(node);
+            let total = index_entry_count(node);
             let init = |round: &mut Round| (round.all, round.disks, round.faults) = (total, disk_weights, 0);
             round = background.block_work.begin_round(node, NAME, now, init).await?;
             report.begin(node.env.now(), total);
@@ -96,7 +96,7 @@ impl Worker<Background> for Rebalance {
     }
 }
 
-fn entries(node: &Node) -> u64 {
+fn index_entry_count(node: &Node) -> u64 {
     let spaces = node.rows.engine.stats().spaces;
     spaces.iter().filter(|space| space.space == Space::BlockIndex).map(|space| space.entries).sum()
 }

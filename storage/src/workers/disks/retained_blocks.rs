@@ -1,7 +1,7 @@
 //! The "retained blocks" worker: frees the retained copies that no recovery point needs any more. A *retained copy* is a block copy that was
 //! removed from the index, but stays on disk because a recovery point may need it.
 //!
-//! A pass runs after copies were released or the points have changed. Each entry remembers a point that needs it, so the data disks are
+//! A pass runs after copies were released or the recovery points have changed. Each copy's entry records a point that needs it, so the data disks are
 //! read only for new entries and for those whose point is gone.
 
 use crate::blocks::RetainedCopy;

@@ -170,7 +170,7 @@ async fn decide_all(node: &Node, assume: Assume) -> Result<(), RpcError> {
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
-/// Applies a row, or finds that it is not needed.
+/// Applies a staged row, unless it is superseded, was never acknowledged, or its partition has left this node.
 async fn decide(node: &Node, staged: &Arc<StagedRow>, assume: Assume) -> Result<(), RpcError> {
     let entry = entry_if_needed(node, staged, assume).await?;
     let Some((reference, write)) = entry.and_then(|(_, value)| decode(&value)) else { return Ok(()) };

@@ -35,7 +35,7 @@ const SCANNED_KEY: &[u8] = b"trim:scanned";
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// Added to the pause for each entry left in the queue, so that a long queue is not reread constantly while a node is down.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
-/// The bytes that the other nodes read for one confirmation.
+/// The block bytes per batch. Limited because the other nodes read their shares from disk to confirm them.
 const BATCH_BYTES: u64 = 32 << 20;
 /// Copies trimmed concurrently, so that one sync covers many.
 const PARALLEL: usize = 8;
@@ -261,7 +261,7 @@ impl Pass {
         agreed.map(|(candidate, _)| candidate).collect()
     }
 
-    /// Updates the node's trim statistics. Before the last page is read, the counts are partial and replace only smaller ones.
+    /// Updates the node's trim statistics. Before the last page is read, the counts are partial, so they may only raise the published ones.
     fn publish(&self, background: &Background, is_finished: bool) {
         let mut stats = background.block_work.trims.lock();
         if self.next.is_none() || self.blocks > stats.trim_blocks {

@@ -174,7 +174,7 @@ async fn load_references(
 }
 
 /// Removes from `abandoned` the references of versions that another node saw renewed recently, and returns them with the age of the renewal in
-/// milliseconds. Those without a read quorum are also removed, and checked again later.
+/// milliseconds. References whose quorum read failed are also removed, and checked again later.
 async fn take_renewed(
     background: &Arc<Background>,
     report: &Report,

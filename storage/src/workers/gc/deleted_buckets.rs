@@ -38,7 +38,7 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
             let mut next = Some(Vec::new());
             while let Some(from) = next {
                 let tombstones;
-                (tombstones, next) = page(node, epoch, replica, shard, from).await?;
+                (tombstones, next) = tombstone_page(node, epoch, replica, shard, from).await?;
                 if tombstones.is_empty() {
                     continue;
                 }
@@ -55,7 +55,7 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
 }
 
 /// Tombstones for a page of one replica's objects, and the start of the next page.
-async fn page(
+async fn tombstone_page(
     node: &Arc<Node>,
     epoch: u64,
     replica: NodeId,

@@ -36,7 +36,7 @@ const STEP_LIMITS: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
 /// The most uploads processed in one step.
 const UPLOAD_STEP_LIMITS: BatchLimits = BatchLimits { entries: 16, bytes: 1 << 20 };
 /// The longest wait after a pass with failures.
-const RETRY: Duration = Duration::from_mins(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 /// Part rows read and deleted at once.
 const PART_PAGE: u32 = 200;
 
@@ -96,7 +96,7 @@ impl Worker<Background> for DropVersions {
             // Back off, because without a quorum an immediate retry would fail too.
             let failed = std::mem::take(&mut state.failed);
             let wait = if failed {
-                schedule.delay.clamp(schedule.poll_interval(), RETRY)
+                schedule.delay.clamp(schedule.poll_interval(), MAX_RETRY_DELAY)
             } else {
                 schedule.poll_interval()
             };
@@ -112,14 +112,14 @@ struct QueuedVersion {
     entry: Entry,
     subject: Subject,
     blocks: Vec<Hash>,
-    manifest: bool,
+    has_manifest: bool,
 }
 
-fn queued((key, entry): (Bytes, Entry)) -> Option<QueuedVersion> {
+fn parse_entry((key, entry): (Bytes, Entry)) -> Option<QueuedVersion> {
     let Work::DropVersion { version, owner, blocks, manifest_chunks } = &entry.work else { return None };
     let subject = Subject { version: *version, owner: owner.clone() };
-    let (blocks, manifest) = (blocks.clone(), *manifest_chunks > 0);
-    Some(QueuedVersion { key, entry, subject, blocks, manifest })
+    let (blocks, has_manifest) = (blocks.clone(), *manifest_chunks > 0);
+    Some(QueuedVersion { key, entry, subject, blocks, has_manifest })
 }
 
 async fn drop_versions(
@@ -127,7 +127,7 @@ async fn drop_versions(
     report: &Report,
     entries: Vec<(Bytes, Entry)>,
 ) -> Result<(), WorkerError> {
-    let queued: Vec<QueuedVersion> = entries.into_iter().filter_map(queued).collect();
+    let queued: Vec<QueuedVersion> = entries.into_iter().filter_map(parse_entry).collect();
     if queued.is_empty() {
         return Ok(());
     }
@@ -150,7 +150,7 @@ async fn drop_versions(
     record_error(node, report, failed);
     let mut finished = Vec::with_capacity(dead.len());
     for (queued, mut done) in dead.into_iter().zip(done) {
-        if done && queued.manifest {
+        if done && queued.has_manifest {
             let dropped = drop_manifests(node, &queued.subject).await;
             done = dropped.is_ok();
             record_error(node, report, dropped.err());

@@ -3,8 +3,8 @@
 //! Space is reclaimed in stages. [`drop_versions`] deletes the block references of overwritten and deleted versions, and
 //! [`check_references`] those of uploads that never committed ([`reference_scan`] queues all references for that check on demand). The
 //! resync worker in [`super::repair`] then releases blocks without a live reference. Finally, [`tombstones`] removes the rows that
-//! record the deletions, and `rollback` finds nodes that were rolled back to before that. [`promises`] cleans up after conditional writes, and
-//! [`drop_events`] trims change feeds.
+//! record the deletions, and `rollback` finds nodes that were restored to a state from before such a removal. [`promises`] cleans up
+//! after conditional writes, and [`drop_events`] trims change feeds.
 //! `deleted_buckets` deletes the objects that arrived in a bucket after its deletion.
 //!
 //! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `replicas` decides which node acts,

@@ -2,8 +2,8 @@
 //!
 //! The stored state determines whether a promise can be removed safely (`tables::promise`); this worker only adds a delay. A proposer
 //! that retries needs the entry to learn the outcome of its earlier attempts, which end within minutes. An entry is therefore kept
-//! until it has been seen unchanged twice, `promise_keep` apart on the monotonic clock. If a promise is higher than its row, because
-//! its proposer disappeared, the worker settles it by rewriting the row above the promise on a quorum.
+//! until it has been seen unchanged twice, `promise_keep` apart on the monotonic clock. If a promise's ballot exceeds its row's stamp, because
+//! its proposer disappeared, the worker settles it by rewriting the row on a quorum with a higher stamp.
 
 use crate::commit::Job;
 use crate::meta::KeyRange;

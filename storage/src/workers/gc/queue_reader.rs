@@ -1,6 +1,6 @@
 //! Reads one kind of work from the queue: selects the entries that are due on this node, and computes how long to wait for more.
 //!
-//! Every replica of a row queues the work that follows from it. The first node of the partition's current replica set does the work
+//! Every replica of a row queues the work that a change of the row causes. The first node of the partition's current replica set does the work
 //! when it is due. The others wait longer ([`Schedule`]), so they act only if the first node could not. Entries of partitions that this
 //! node does not replicate are skipped; they are dropped with the partition's rows.
 //!
@@ -158,22 +158,22 @@ impl QueueReader {
         Self { kind, next: None, seen: 0, manifest_delay: Duration::ZERO }
     }
 
-    /// The next due entries of this node's partitions that `choose` accepts. They stay queued. The next call continues after them, or starts
-    /// over after [`DueEntries::is_last`].
+    /// The next due entries of this node's partitions that `partition_filter` accepts. They stay queued. The next call continues after them, or
+    /// starts over after [`DueEntries::is_last`].
     pub(super) async fn next(
         &mut self,
         node: &Arc<Node>,
         report: &Report,
         schedule: Schedule,
         limits: BatchLimits,
-        choose: impl Fn(Partition) -> bool + Send + 'static,
+        partition_filter: impl Fn(Partition) -> bool + Send + 'static,
     ) -> Result<DueEntries, WorkerError> {
         let (kind, from, manifest_delay) = (self.kind, self.next.take(), self.manifest_delay);
         let now_ms = node.env.wall_millis();
         let page = pull::read_blocking(node, move |node| {
             let layout = node.control.cluster.layout();
             let delay = |partition| {
-                let is_eligible = node.control.is_member(partition) && choose(partition);
+                let is_eligible = node.control.is_member(partition) && partition_filter(partition);
                 is_eligible.then(|| schedule.delay_for(&layout, node.id, partition)).flatten()
             };
             read_page(&*node.rows.engine.snapshot(), kind, from, now_ms, &delay, manifest_delay, limits)

@@ -94,7 +94,7 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
         let is_live = derived_row.as_ref().or(version_row.as_ref()).and_then(id) == Some(subject.version);
         let liveness = if is_live { Liveness::Live } else { Liveness::Dead };
         let Some(version_row) = version_row else {
-            // The row's tombstone was collected, so every replica had it.
+            // The row's tombstone was collected, so every replica had it. `fail` ends the operation without writing a new value.
             operation.fail().await.map_err(WorkerError::other)?;
             return Ok(liveness);
         };

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The delay before retrying a replica that did not answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node that cannot connect to any other replica serves after this time, because a gateway may still reach a quorum.
+/// A node that cannot connect to any other replica skips the rollback check after this time, because a gateway may still reach a quorum.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of the check while a connection to a replica is open or being attempted. It is longer, because a relayed connection is tried only
 /// after the direct attempt has timed out.

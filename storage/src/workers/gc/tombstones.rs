@@ -123,18 +123,18 @@ impl Worker<Background> for Tombstones {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let (delay, settle) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
+        let (delay, confirmation_gap) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
         // Stagger the replicas, so that each has time for both confirmations before the next takes over.
-        let schedule = Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * settle };
+        let schedule = Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * confirmation_gap };
         let poll_interval =
-            schedule.poll_interval().min(Schedule { delay: settle, per_rank_delay: settle }.poll_interval());
+            schedule.poll_interval().min(Schedule { delay: confirmation_gap, per_rank_delay: confirmation_gap }.poll_interval());
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(poll_interval));
         }
         self.confirm_again(node, report).await?;
         let mut reader = self.reader.lock().await;
         let is_last = if self.state.lock().waiting_keys.len() < MAX_WAITING {
-            let backoff = self.backoff(node.env.now());
+            let backoff = self.partitions_in_backoff(node.env.now());
             let eligible =
                 reader.next(node, report, schedule, STEP_LIMITS, move |p| !backoff.contains(&p)).await?;
             self.confirm_first(background, report, eligible.entries).await?;
@@ -156,7 +156,7 @@ impl Worker<Background> for Tombstones {
 
 impl Tombstones {
     /// The partitions that are in backoff now.
-    fn backoff(&self, now: Duration) -> BTreeSet<Partition> {
+    fn partitions_in_backoff(&self, now: Duration) -> BTreeSet<Partition> {
         let state = self.state.lock();
         state.backoff.iter().filter(|(_, (until, _))| *until > now).map(|(partition, _)| *partition).collect()
     }
@@ -243,7 +243,7 @@ impl Tombstones {
         Ok(())
     }
 
-    /// Asks all replicas, at the batch's epoch, to store and confirm these tombstones. Returns those that all hold, if any.
+    /// Asks all replicas, at the batch's epoch, to store and confirm these tombstones. Returns the tombstones that every replica holds, if any.
     async fn confirm_on_all_replicas(
         &self,
         node: &Arc<Node>,

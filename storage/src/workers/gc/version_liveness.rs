@@ -5,7 +5,7 @@
 //! - [`superseded`] is for a version that this node saw replaced. A read quorum and the local row determine the current state. Before
 //!   the version is declared garbage, its replacement is written to a write quorum, so that a late copy of the old row cannot win
 //!   again. The row is read with the protocol of conditional writes (`proto::quorum::cas::read_linearizable`), because such a write could otherwise find the
-//!   old version on some node and rewrite it above its replacement.
+//!   old version on some node and rewrite it with a higher stamp than its replacement.
 //! - [`committed`] is for a version of which only references were seen. It counts as abandoned only if *every* replica of the deciding
 //!   row replies that it does not have the version. A commit that timed out may have reached a single node, from which it would spread.
 
@@ -34,7 +34,7 @@ use std::time::Duration;
 /// Requests in flight at once.
 const PARALLEL: usize = 16;
 
-/// A version, by the id in its references, and the owner whose row decides whether it is live.
+/// A version to check: the ID that its block references carry, and the object or part whose row decides whether it is live.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subject {
     pub(super) version: VersionId,
@@ -142,7 +142,7 @@ pub(crate) fn merge_copies<R: Row>(copies: Vec<R>) -> Option<R> {
     })
 }
 
-/// Each replica's copy of each row, without details.
+/// Each replica's copy of each row's *head*: the row without its user metadata, inline data or block list.
 type Heads = BTreeMap<RowAddress, Vec<Option<Vec<u8>>>>;
 
 /// Groups row addresses into [`ReadHeads`] requests.

@@ -93,7 +93,7 @@ impl Worker<Background> for LayoutDriver {
         }
         publish_synced(node);
         let layout = node.control.cluster.layout();
-        describe(node, &layout, report);
+        report_status(node, &layout, report);
         if !layout.is_changing() {
             *self.ready.lock() = None;
             return Ok(Next::After(IDLE_INTERVAL));
@@ -102,7 +102,7 @@ impl Worker<Background> for LayoutDriver {
             return Ok(Next::After(STANDBY_INTERVAL));
         }
         let poll = watch_nodes(node, &layout);
-        let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(poll)) };
+        let Some(wait) = self.takeover_delay(background, &layout) else { return Ok(Next::After(poll)) };
         if !wait.is_zero() {
             return Ok(Next::After(wait.min(poll)));
         }
@@ -134,8 +134,8 @@ impl LayoutDriver {
         None
     }
 
-    /// How long this node still waits for another to end the phase; `None` while the phase may not end.
-    fn wait(&self, background: &Arc<Background>, layout: &ActiveLayout) -> Option<Duration> {
+    /// The time left until it is this node's turn to advance the phase; `None` while it may not advance it.
+    fn takeover_delay(&self, background: &Arc<Background>, layout: &ActiveLayout) -> Option<Duration> {
         let node = &background.node;
         let down = node.control.membership.down(background.settings.down_after);
         let mut ready = self.ready.lock();
@@ -197,7 +197,7 @@ fn publish_synced(node: &Node) {
 }
 
 /// Tells the operator what the change waits for.
-fn describe(node: &Node, layout: &ActiveLayout, report: &Report) {
+fn report_status(node: &Node, layout: &ActiveLayout, report: &Report) {
     let waits = waits_for(layout, &node.control.membership.progress());
     let mut notes = vec![format!(
         "version {}, {:?}, epoch {}, {} more queued",

@@ -48,7 +48,7 @@ struct Task {
     partition: Partition,
     /// The nodes to pull from.
     sources: Vec<NodeId>,
-    /// How many of them are needed.
+    /// How many sources must be pulled from to complete a read quorum.
     needed: usize,
 }
 
@@ -101,8 +101,8 @@ struct BlockProgress {
 impl State {
     fn is_pulled(&self, task: &Task) -> bool {
         let pulled = self.pulled.get(&task.partition);
-        let from = |node: &&NodeId| pulled.is_some_and(|nodes| nodes.contains(node));
-        task.sources.iter().filter(from).count() >= task.needed
+        let was_pulled_from = |node: &&NodeId| pulled.is_some_and(|nodes| nodes.contains(node));
+        task.sources.iter().filter(was_pulled_from).count() >= task.needed
     }
 
     fn can_retry(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
@@ -317,7 +317,7 @@ mod tests {
         before.apply(next).unwrap()
     }
 
-    fn first(holders: &[u8]) -> ActiveLayout {
+    fn initial_layout(holders: &[u8]) -> ActiveLayout {
         layout_on(&ActiveLayout::empty(PARAMETERS, 0), holders)
     }
 
@@ -338,9 +338,9 @@ mod tests {
 
     #[test]
     fn plan_needs_a_read_quorum_of_the_old_set_including_this_node() {
-        let old = first(&[1, 2, 3]);
+        let old = initial_layout(&[1, 2, 3]);
         assert_eq!(tasks(&[&old, &layout_on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
-        let with_this_node = first(&[1, 2, 9]);
+        let with_this_node = initial_layout(&[1, 2, 9]);
         assert_eq!(tasks(&[&with_this_node, &layout_on(&with_this_node, &[2, 3, 9])]), task(&[1, 2], 1));
         assert_eq!(tasks(&[&with_this_node, &layout_on(&with_this_node, &[1, 2, 9])]), [], "nothing moves");
         assert_eq!(tasks(&[&with_this_node]), [], "the first layout needs no sync");
@@ -349,11 +349,11 @@ mod tests {
 
     #[test]
     fn quorum_size_comes_from_the_old_replica_set() {
-        let one = first(&[1]);
+        let one = initial_layout(&[1]);
         assert_eq!(tasks(&[&one, &layout_on(&one, &[1, 2, 9])]), task(&[1], 1));
-        let five = first(&[1, 2, 3, 4, 5]);
+        let five = initial_layout(&[1, 2, 3, 4, 5]);
         assert_eq!(tasks(&[&five, &layout_on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
-        let two = first(&[1, 9]);
+        let two = initial_layout(&[1, 9]);
         assert_eq!(
             tasks(&[&two, &layout_on(&two, &[1, 2, 9])]),
             task(&[1], 0),
@@ -363,12 +363,12 @@ mod tests {
 
     #[test]
     fn a_node_that_missed_the_change_pulls_from_the_new_replicas() {
-        let old = first(&[1, 2, 3]);
+        let old = initial_layout(&[1, 2, 3]);
         let introduced = layout_on(&old, &[2, 3, 9]);
         let stable = introduced.next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&introduced, &stable]), task(&[2, 3], 1));
         // With two copies the read quorum is one, but a late node's own copy does not count.
-        let two = first(&[1, 2]);
+        let two = initial_layout(&[1, 2]);
         let stable = layout_on(&two, &[2, 9]).next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&stable]), task(&[2], 1));
     }

@@ -32,7 +32,7 @@ pub const NAME: &str = crate::workers::background::PARTITION_DROP;
 
 /// The time between checks for droppable partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the replicas' answers about missing blocks are used.
+/// How long to cache the replicas' confirmations that they lack no block.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
 /// Entries removed per job, so that client writes are committed in between.
 const ENTRIES_PER_JOB: usize = 500;

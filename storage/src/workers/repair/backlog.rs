@@ -90,7 +90,7 @@ enum MissingReason {
 }
 
 /// Why a needed block is missing, or `None` if it is not. An index lookup alone cannot tell: the index keeps the entries of a failed disk, and a
-/// metadata-only (witness) node rightly has no entry for most blocks.
+/// metadata-only (witness) node has no entry for most blocks by design.
 fn missing_reason(
     node: &Node,
     layout: &ActiveLayout,

@@ -57,11 +57,11 @@ pub(crate) fn has_unqueued_losses(node: &Node) -> Result<bool, MetaError> {
     Ok(rounds::stored(&*node.rows.engine, NAME)?.disks.keys().any(|disk| !readable.contains(disk)))
 }
 
-/// The values in [`Round::disks`]. A lost disk stays there until the first pass has queued its blocks.
+/// The values in [`Round::disks`]. A lost disk stays in that map until the first pass has queued its blocks.
 const PRESENT: u64 = 0;
 const LOST: u64 = 1;
 
-/// The first byte of a round's cursor is the pass.
+/// The passes of a round (one complete scan). The first byte of the round's cursor identifies the current pass.
 const REFERENCES: u8 = 0;
 const INDEX: u8 = 1;
 const FILES: u8 = 2;
@@ -96,7 +96,7 @@ impl Worker<Background> for BlockScan {
                 }
                 return Ok(Next::After(IDLE_INTERVAL));
             }
-            let total = estimate(node);
+            let total = estimate_entry_count(node);
             let init = |round: &mut Round| {
                 round.cursor = vec![REFERENCES];
                 (round.all, round.faults) = (total, 0);
@@ -122,7 +122,7 @@ fn present_disks(node: &Node) -> BTreeMap<DiskId, u64> {
     node.blocks.store.readable_disks().into_iter().map(|disk| (disk, PRESENT)).collect()
 }
 
-fn estimate(node: &Node) -> u64 {
+fn estimate_entry_count(node: &Node) -> u64 {
     let spaces = node.rows.engine.stats().spaces;
     let wanted = [Space::Table(TableId::BlockRef), Space::BlockIndex];
     spaces.iter().filter(|space| wanted.contains(&space.space)).map(|space| space.entries).sum()
@@ -136,7 +136,7 @@ impl BlockScan {
         lost || node.blocks.store.reopened() != *self.reopened.lock()
     }
 
-    /// The digest that tells which blocks of this round need a lookup. Computes it on first use.
+    /// The digest of references against the block index, computed on first use. Only blocks in its unmatched hash groups need a lookup.
     async fn digest(&self, node: &Arc<Node>, round: &Round) -> Result<Arc<Digest>, WorkerError> {
         let layout = node.control.cluster.layout();
         let current = (round.number, layout.epoch);

@@ -1,5 +1,5 @@
 //! Compares the block copies that this node's references require with those in its block index, by one ordered scan of each. `verify` and the
-//! block scan then look up only the blocks of unmatched groups (`storage/docs/verify.md`).
+//! block scan then look up only the blocks in hash groups where the two sides differ (`storage/docs/verify.md`).
 
 use crate::blocks::Location;
 use crate::meta::{KeyRange, Space};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const INDEX_PAGE: usize = 4096;
 
-/// The terms of a page, and the key at which the next page begins.
+/// A page's digest terms (one summand per block copy), and the key at which the next page begins.
 type Page = Result<(Vec<Term>, Option<Vec<u8>>), TablesError>;
 /// Whether the copy that an index entry points to exists. May block its thread.
 type Exists = fn(&Node, &Hash, &Location) -> bool;

@@ -1,7 +1,7 @@
 //! Copies the rows of several partitions, and the Paxos promises of their conditional writes, from peers. Layout sync and the refill of lost
 //! partitions use it.
 //!
-//! Between distant sites the time goes into round trips, not bytes. A batch needs one comparison per peer, and its
+//! Between distant sites, latency dominates the transfer time. A batch therefore makes only one comparison per peer, and its
 //! partitions are pulled concurrently.
 
 use crate::node::Node;

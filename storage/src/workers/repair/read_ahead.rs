@@ -31,7 +31,7 @@ const MIN_MISSING: usize = 256;
 /// The bytes read per request.
 const BATCH_BYTES: u64 = 32 << 20;
 /// The bytes read per request while clients use the node.
-const BATCH_BYTES_IN_USE: u64 = 4 << 20;
+const THROTTLED_BATCH_BYTES: u64 = 4 << 20;
 /// Limits read-ahead to half of the disk time while clients are active.
 const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
 /// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
@@ -46,7 +46,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn respond(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
     let is_throttled = node.last_client_use.is_recent(began);
-    let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
+    let bytes = if is_throttled { THROTTLED_BATCH_BYTES } else { BATCH_BYTES };
     let reply = node.blocking(move |node| next_batch(node, from, bytes)).await?;
     if is_throttled {
         tokio::time::sleep(THROTTLE.pause_after(node.env.now().saturating_sub(began))).await;
@@ -140,7 +140,7 @@ impl Source {
     }
 }
 
-/// Those of the blocks that this node should hold and doesn't, whether they are queued yet or not.
+/// Creates fetch tasks for the `blocks` that this node should store but lacks, whether they are queued yet or not.
 async fn fetch_tasks(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, WorkerError> {
     let tables = node.rows.plane()?.tables;
     read_blocking(node, move |node| {

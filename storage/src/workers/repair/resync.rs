@@ -8,7 +8,7 @@
 //!   also lacks a whole copy, do not wait for that.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
 //! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.
-//! - Nothing is fetched for partitions that this node does not replicate. Their blocks are released only once the replicas lack none.
+//! - Nothing is fetched for partitions that this node does not replicate. Their blocks are released only once the current replicas are complete.
 //!
 //! Failures are retried indefinitely with a backoff per block, and an entry stays queued until it is done. The worker reads the queue
 //! repeatedly, in batches and in partition order. Apart from the queue, it only remembers the backoffs and which entries are waiting
@@ -65,10 +65,10 @@ const MAX_WAITING: usize = 300_000;
 const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 /// How long blocks are fetched in disk order before the worker returns to the queue.
 const ORDERED_FETCH_TIME: Duration = Duration::from_secs(10);
-/// Memory for blocks in flight or waiting for a common sync, in multiples of the minimum window.
-const STORE_BUDGET: usize = 8;
+/// Memory for blocks in flight or waiting for a batched fsync, in multiples of the minimum fetch window.
+const MEMORY_BUDGET_FACTOR: usize = 8;
 /// The time after which an abandoned put is assumed to have finished.
-const STRAY_AGE: Duration = Duration::from_mins(1);
+const ABANDONED_PUT_AGE: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub struct Resync(Mutex<State>);
@@ -87,7 +87,7 @@ struct State {
     average_len: Option<u64>,
     /// The nodes that read ahead for this one.
     sources: Vec<Source>,
-    /// Whether the others were asked to read ahead in this pass over the queue.
+    /// Whether peers were asked to read ahead in this pass over the queue.
     has_read_ahead: bool,
     /// For each lost block of the current page, the former replicas that have it.
     offers: BTreeMap<Hash, Vec<NodeId>>,
@@ -221,7 +221,7 @@ impl Resync {
         };
         let tasks = stream::poll_fn(move |cx| batches.poll_recv(cx)).flat_map(stream::iter).boxed();
         let (sources, finished) = tokio::join!(read_next, self.fetch_all(background, tasks, report));
-        finish(node, &finished).await?;
+        dequeue_finished(node, &finished).await?;
         let mut state = self.0.lock();
         if sources.is_empty() {
             // A full pass follows, for the remaining blocks.
@@ -259,10 +259,10 @@ impl Resync {
             self.check_and_release(background, others, report)
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
-        finish(node, &finished).await
+        dequeue_finished(node, &finished).await
     }
 
-    /// The tasks whose blocks are lost but offered by a former replica, and the others.
+    /// Splits `tasks` into those whose lost block was found on a former replica, and the rest.
     async fn split_offered(&self, background: &Background, tasks: Vec<Task>) -> (Vec<Task>, Vec<Task>) {
         let lost = if tasks.is_empty() { BTreeSet::new() } else { background.block_work.lost() };
         let is_lost = |task: &&Task| task.is_loss_acknowledged || lost.contains(&task.block);
@@ -328,7 +328,7 @@ impl Resync {
         // limit the rate.
         let min_units = background.settings.resync_parallel.max(1) * (1 << 20) / UNIT_BYTES;
         let window = FetchWindow::new(min_units);
-        let (window, memory) = (&window, &Semaphore::new(STORE_BUDGET * min_units));
+        let (window, memory) = (&window, &Semaphore::new(MEMORY_BUDGET_FACTOR * min_units));
         // Backpressure: a task is taken only once it has memory, so read-ahead cannot outrun the fetches.
         let admitted = tasks.filter_map(|task| async move {
             let Action::Fetch(old_copy) = task.action else { return None };
@@ -418,10 +418,10 @@ impl Resync {
         }
     }
 
-    /// Frees the bytes that failed or abandoned puts left behind.
+    /// Frees *strays*: the unindexed bytes that failed or abandoned puts left behind.
     async fn free_strays(&self, background: &Arc<Background>, report: &Report) {
         let node = &background.node;
-        let Some(until) = node.env.now().checked_sub(STRAY_AGE) else { return };
+        let Some(until) = node.env.now().checked_sub(ABANDONED_PUT_AGE) else { return };
         for stray in background.block_work.take_strays(until) {
             if let Err(error) = free_stray(node, &stray).await {
                 // A later disk scan finds the bytes.
@@ -471,8 +471,7 @@ async fn trim_if_excess(background: &Arc<Background>, block: Hash) -> Result<(),
     Ok(())
 }
 
-/// Takes entries off the queue.
-async fn finish(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerError> {
+async fn dequeue_finished(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerError> {
     for chunk in finished.chunks(1024) {
         node.rows.plane()?.commit.submit(Job::done(chunk.to_vec())).await?;
     }

@@ -28,19 +28,19 @@ pub(super) struct Ranked {
     pub(super) lost: Vec<Task>,
 }
 
-/// Sorts fetches by redundancy, lowest first. With `at_risk_only`, omits blocks of which every other replica has a full copy.
+/// Sorts fetches by redundancy (surviving half-blocks), lowest first. With `at_risk_only`, omits blocks of which every other replica has a full copy.
 pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> Ranked {
     if tasks.len() < 2 {
         return Ranked { tasks, lost: Vec::new() };
     }
     let mut by_holder: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-    let mut holders_of = Vec::with_capacity(tasks.len());
+    let mut holder_counts = Vec::with_capacity(tasks.len());
     for (i, task) in tasks.iter().enumerate() {
         let holders = holders(node, &task.block);
         for holder in &holders {
             by_holder.entry(*holder).or_default().push(i);
         }
-        holders_of.push(holders.len());
+        holder_counts.push(holders.len());
     }
     let calls = by_holder.into_iter().map(async |(holder, indexes)| {
         let blocks = indexes.iter().map(|i| tasks[*i].block).collect();
@@ -58,7 +58,7 @@ pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> R
         }
     }
     let (mut ranked, mut lost) = (Vec::with_capacity(tasks.len()), Vec::new());
-    for ((task, mut shares), holders) in tasks.into_iter().zip(shares_by_task).zip(holders_of) {
+    for ((task, mut shares), holders) in tasks.into_iter().zip(shares_by_task).zip(holder_counts) {
         let have_all_answered = shares.len() == holders;
         let is_at_risk = shares.iter().any(|share| *share != Share::Whole);
         if let Action::Fetch(own) = task.action {

@@ -18,7 +18,7 @@ use hayloft_common::schema::{TableId, placement_hash_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The key of a flag that is set while a new node that took over used disks waits for its role and its rows. No block is released meanwhile,
+/// The key of a flag that is set while a new node that adopted existing data disks waits for its role and its rows. No block is released meanwhile,
 /// because any of them may turn out to be needed.
 pub(crate) const ADOPTING_KEY: &[u8] = b"adopting";
 /// Blocks processed in one step, which is the limit of one `HaveBlocks` request.

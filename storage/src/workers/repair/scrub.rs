@@ -76,10 +76,10 @@ struct Position {
     bytes: u64,
 }
 
-/// Requests a new, complete round, because a running round may already be past the damage that the operator suspects.
+/// Requests a new round (a full pass over all disks), because a running round may already be past the damage that the operator suspects.
 ///
-/// A running periodic round is cancelled. A running operator-requested round finishes first, so that repeated requests cannot keep the scrub from
-/// ever reaching the end of a disk.
+/// A running periodic round is cancelled. A running operator-requested round (`asked`) finishes first, so that repeated requests cannot keep the
+/// scrub from ever reaching the end of a disk.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
@@ -211,14 +211,14 @@ struct StepResult {
     position: Position,
     bytes: u64,
     blocks: u64,
-    /// Live blocks of the present segment.
+    /// Live blocks found in the current segment.
     live: u64,
     /// The segment that was read to its end in this step, if it was.
     segment_done: Option<u32>,
     /// Segments in which something could not be read.
     damaged: BTreeSet<u32>,
     /// Block files that are damaged, and those without an index entry.
-    suspects: Vec<Hash>,
+    damaged_files: Vec<Hash>,
     unindexed: Vec<Hash>,
 }
 
@@ -291,7 +291,7 @@ impl Scrub {
                 faults += u64::from(verify(background, block, &location).await?);
             }
         }
-        for block in &found.suspects {
+        for block in &found.damaged_files {
             match node.blocks.copy_at(*block, Location::of_file(disk, 0)).await? {
                 Some(at) => {
                     faults += u64::from(verify(background, *block, &at).await?);
@@ -390,7 +390,7 @@ impl StepResult {
             ScanItem::Damaged { path, bytes, .. } => {
                 self.bytes += bytes;
                 if let Some(hash) = path.rsplit('/').next().and_then(plain_hash) {
-                    self.suspects.push(hash);
+                    self.damaged_files.push(hash);
                     self.position.after = Some(hash);
                 }
             }

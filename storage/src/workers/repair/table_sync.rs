@@ -5,8 +5,8 @@
 //! has no complete copy yet are left to the workers in `workers::layout`.
 //!
 //! *Sparse gossip* is the mode of large clusters, in which a node gossips only with its neighbours and dials other nodes on demand. In that mode,
-//! the worker compares only with the nodes that share a partition with this one. It usually has no connection to them whose loss would reveal an
-//! outage, so it also compares when one of them restarts or a neighbour becomes reachable again.
+//! the worker compares only with the nodes that share a partition with this one. It keeps no connections to most of them and cannot detect
+//! their outages directly, so it also compares when such a node restarts or a gossip neighbour becomes reachable again.
 
 use crate::node::Node;
 use crate::workers::gc::rollback;
@@ -46,7 +46,7 @@ pub struct TableSync(Mutex<Peers>);
 struct Peers {
     epoch: u64,
     peers: BTreeMap<NodeId, Peer>,
-    /// The nodes to compare with, and the epoch and kind of gossip for which they were chosen.
+    /// The nodes to compare with, and the `(epoch, is_sparse)` for which they were chosen.
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
     interruptions: u64,

@@ -133,7 +133,7 @@ impl Verification {
         self.0.lock().requirement = if is_required { Requirement::Waiting } else { Requirement::None };
     }
 
-    /// Whether a whole round has run since it was required.
+    /// Whether a complete round has run since a recovery command required a verification.
     pub(crate) fn is_fulfilled(&self) -> bool {
         let state = self.0.lock();
         state.requirement == Requirement::Begun && state.cursor.is_none()

@@ -6,7 +6,7 @@ use hayloft_proto::message::membership::HostingSummary;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostState {
-    /// The number of nodes that share the machine's limit.
+    /// The number of nodes that share the machine's disk space limit.
     pub nodes: u64,
     pub is_leaving: bool,
     /// A gateway has received the request to leave since this process started.

@@ -42,7 +42,7 @@ impl SyncState {
         self.compare_now.load(Ordering::SeqCst) || self.is_comparing.load(Ordering::SeqCst)
     }
 
-    /// Whether rows from the time of an outage may still arrive, and with them more blocks to fetch.
+    /// Whether anti-entropy may still pull rows that this node missed during an outage, which could queue more blocks to fetch.
     pub(crate) fn is_catching_up(&self) -> bool {
         self.is_catching_up.load(Ordering::Relaxed)
     }

@@ -31,7 +31,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a disk to store a block. The write may still complete later: see [`PutGuard`].
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum number of corrupt whole copies that are remembered. Beyond it, only the node's share of a block is restored.
+/// The maximum number of discarded whole copies tracked so that resync restores them whole. For further blocks, it restores only this node's share.
 const MAX_LOST_WHOLE: usize = 100_000;
 /// Index entries read at once.
 const INDEX_PAGE: usize = 65_536;
@@ -221,7 +221,7 @@ pub(crate) enum Moved {
     Lost,
 }
 
-/// Copies a block from `from` to the disk `to`, which may be its own, and frees it at `from`.
+/// Copies a block from `from` to the disk `to`, which may be the same disk, and frees it at `from`.
 pub(crate) async fn relocate(
     background: &Arc<Background>,
     block: Hash,
@@ -426,7 +426,7 @@ async fn remove_file(node: &Node, block: Hash, disk: DiskId) -> Result<bool, Wor
     Ok(node.blocks.store.remove_orphan(disk, block).await?)
 }
 
-/// Queues the blocks that are not in the resync queue yet, and returns their number. Queueing the others again would delay their release.
+/// Queues the blocks that are not in the resync queue yet, and returns their number. Requeueing a block would restart its grace period.
 pub(crate) async fn queue_for_resync(background: &Background, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
     let node = &background.node;
     let tables = node.rows.plane()?.tables;

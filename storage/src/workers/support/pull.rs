@@ -110,7 +110,7 @@ pub(crate) struct ReadySources {
     pub(crate) needed: usize,
 }
 
-/// Those of `partitions` for which a quorum of other nodes has a complete copy and answers now. All peers are asked
+/// Returns the `partitions` for which a quorum of other nodes is reachable and has a complete copy. All peers are asked
 /// concurrently, each about all of its partitions.
 pub(crate) async fn ready_sources(
     node: &Arc<Node>,
@@ -152,7 +152,7 @@ pub(crate) async fn ready_sources(
     Ok(ready)
 }
 
-/// Pulls what this node lacks of some tables of a partition.
+/// Pulls the rows of `tables` that this node lacks in one partition.
 pub async fn pull_tables(
     background: &Arc<Background>,
     source: Source,

@@ -1,4 +1,5 @@
-//! The first pass of a verification: finds by ordered scans which blocks and versions need no lookups (`storage/docs/verify.md`).
+//! The first pass of a verification: computes digests, which are sums of hashes (*terms*), by sequential scans. Blocks and versions whose
+//! expected and actual sums match need no individual lookup (`storage/docs/verify.md`).
 
 use super::remote::{DEADLINE, read};
 use crate::node::Node;
@@ -14,18 +15,18 @@ use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Summing a reference costs about this many times less than looking it up in a quorum.
+/// The cost of a quorum read of one reference, relative to adding the reference to a digest.
 const LOOKUP_COST: usize = 32;
 
 pub(super) struct Digests {
     /// The shares that this node's references require, minus those in its block index.
     copies: Digest,
-    /// The blocks that the cluster's objects list, minus its live references. `None` if this node must look them all up.
+    /// The blocks that the cluster's objects list, minus its live references. `None` if this node must look up each reference instead.
     references: Option<Digest>,
 }
 
 impl Digests {
-    /// `held` are this node's partitions. In `checked` of them, it compares references with versions.
+    /// `held` are this node's partitions. `checked` is the number of partitions in which this node compares references with versions.
     pub(super) async fn compute(
         node: &Arc<Node>,
         held: &[Partition],

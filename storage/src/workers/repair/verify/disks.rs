@@ -22,15 +22,15 @@ pub(super) async fn index(
 ) -> Result<(), WorkerError> {
     let mut next = Some(Vec::new());
     while let Some(from) = next {
-        let (digests, mut so_far) = (digests.clone(), std::mem::take(found));
+        let (digests, mut accumulated) = (digests.clone(), std::mem::take(found));
         let page = node.rows.read_tables(move |tables, view| {
             let (keys, mut unconfirmed) = (KeyRange { from, to: None }, Vec::new());
             let next = view.scan_page(Space::BlockIndex, &keys, PAGE, &mut |key, value| {
                 let Ok(block) = key[..].try_into().map(Hash) else { return };
-                so_far.blocks += 1;
+                accumulated.blocks += 1;
                 match Location::decode(value) {
-                    Ok(location) => so_far.block_bytes += u64::from(location.len),
-                    Err(_) => so_far.add_problem("damaged index entry", block.to_string()),
+                    Ok(location) => accumulated.block_bytes += u64::from(location.len),
+                    Err(_) => accumulated.add_problem("damaged index entry", block.to_string()),
                 }
                 unconfirmed.extend((!digests.confirms_block(&block)).then_some(block));
             })?;
@@ -39,11 +39,11 @@ pub(super) async fn index(
                     continue;
                 }
                 match view.get(Space::Queue, &Work::CheckBlock { block }.key(tables.partition(&block.0)))? {
-                    Some(_) => so_far.pending("block to be released"),
-                    None => so_far.add_problem(UNREFERENCED_BLOCK, block.to_string()),
+                    Some(_) => accumulated.pending("block to be released"),
+                    None => accumulated.add_problem(UNREFERENCED_BLOCK, block.to_string()),
                 }
             }
-            Ok((so_far, next))
+            Ok((accumulated, next))
         });
         (*found, next) = page.await?;
     }
@@ -63,7 +63,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
     let unexpected = node.blocking(|node| {
         let (store, mut unexpected) = (&node.blocks.store, Vec::new());
         for disk in store.readable_disks() {
-            // A disk that has failed since is reported by health.
+            // Skip a disk that has failed in the meantime; the health check reports it.
             let directories =
                 (0..=u8::MAX).map_while(|first| store.scan_files(disk, first, ScanDepth::Names).ok());
             for item in directories.flatten() {

@@ -40,14 +40,14 @@ enum Verdict {
     Pending,
 }
 
-/// Checks that the rows and blocks that a page refers to exist. `first` enables the checks that involve other nodes. If `has_checked_shares` is set,
-/// lost blocks have already been reported and are skipped.
-pub(super) async fn claims(
+/// Checks that the rows and blocks that a page refers to exist. `is_primary` enables the checks that involve other nodes. If
+/// `has_checked_shares` is set, lost blocks have already been reported and are skipped.
+pub(super) async fn check_claims(
     node: &Arc<Node>,
     page: Page,
     digests: &Digests,
     lost: &BTreeSet<Hash>,
-    first: bool,
+    is_primary: bool,
     has_checked_shares: bool,
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
@@ -59,14 +59,14 @@ pub(super) async fn claims(
     }
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
     let is_confirmed = |claim: &Claim| match claim {
-        Claim::Version { version, .. } => !first || digests.confirms_version(*version),
+        Claim::Version { version, .. } => !is_primary || digests.confirms_version(*version),
         Claim::Reference(row) => {
-            digests.confirms_block(&row.block) && (!first || digests.confirms_version(row.version))
+            digests.confirms_block(&row.block) && (!is_primary || digests.confirms_version(row.version))
         }
-        Claim::Part(_) | Claim::Manifest { .. } => !first,
+        Claim::Part(_) | Claim::Manifest { .. } => !is_primary,
     };
     let unconfirmed = page.claims.into_iter().filter(|claim| !is_confirmed(claim));
-    let results: Vec<_> = unconfirmed.map(|claim| evaluate(node, claim, digests, first, lost)).collect();
+    let results: Vec<_> = unconfirmed.map(|claim| evaluate(node, claim, digests, is_primary, lost)).collect();
     let mut results = stream::iter(results).buffered(PARALLEL);
     while let Some(result) = results.next().await {
         for (kind, what, verdict) in result? {
@@ -85,14 +85,14 @@ pub(super) fn is_still_down(node: &Node, peer: NodeId, found: &StepFindings) -> 
     found.unreachable_peers.contains(&peer) && !node.control.cluster.pool().peer_stats(peer).connected
 }
 
-/// Whether this node runs the checks that involve several nodes.
-pub(super) fn is_first(node: &Node, partition: Partition) -> bool {
+/// Whether this node is the replica with the lowest ID, which runs the checks that involve several nodes.
+pub(super) fn is_primary_verifier(node: &Node, partition: Partition) -> bool {
     let layout = node.control.cluster.layout();
     layout.current.nodes_of(partition).is_ok_and(|set| set.iter().min() == Some(&node.id))
 }
 
-/// Whether this node checks a partition's shares across its replicas. Another node must do that while the first node is down.
-pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
+/// Whether this node is the reachable replica with the lowest ID, which checks the shares (copies or fragments) of each block across replicas.
+pub(super) fn is_share_verifier(node: &Node, partition: Partition) -> bool {
     let cluster = &node.control.cluster;
     let is_down = |id: &NodeId| cluster.pool().dial_error(*id).is_some();
     let set = cluster.layout().current.nodes_of(partition).unwrap_or_default();
@@ -103,29 +103,29 @@ async fn evaluate(
     node: &Arc<Node>,
     claim: Claim,
     digests: &Digests,
-    first: bool,
+    is_primary: bool,
     lost: &BTreeSet<Hash>,
 ) -> Result<Vec<(&'static str, String, Verdict)>, WorkerError> {
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     match claim {
         Claim::Version { owner, version, blocks, manifests } => {
-            wrong.extend(version_has_references(node, &owner, version, &blocks, manifests).await?);
+            mismatches.extend(version_has_references(node, &owner, version, &blocks, manifests).await?);
         }
-        Claim::Part(part) => wrong.extend(part_has_upload(node, &part).await?),
+        Claim::Part(part) => mismatches.extend(part_has_upload(node, &part).await?),
         Claim::Manifest { version, chunk, block: Some(block) } => {
-            let referred = has_reference(node, block, version).await?;
+            let is_referenced = has_reference(node, block, version).await?;
             let what = || format!("manifest row {chunk} of version {version}");
-            wrong.extend((!referred).then(|| ("manifest without reference", what(), Verdict::Problem)));
+            mismatches.extend((!is_referenced).then(|| ("manifest without reference", what(), Verdict::Problem)));
         }
         Claim::Reference(reference) => {
-            wrong.extend(reference_has_block(node, &reference, lost).await?);
-            if first && !digests.confirms_version(reference.version) {
-                wrong.extend(reference_has_version(node, &reference).await?);
+            mismatches.extend(reference_has_block(node, &reference, lost).await?);
+            if is_primary && !digests.confirms_version(reference.version) {
+                mismatches.extend(reference_has_version(node, &reference).await?);
             }
         }
         Claim::Manifest { block: None, .. } => {}
     }
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Result<bool, WorkerError> {
@@ -134,7 +134,7 @@ async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Res
 }
 
 /// Whether the owner's row still has this version.
-pub(super) async fn is_wanted(
+pub(super) async fn is_version_live(
     node: &Arc<Node>,
     owner: &BlockOwner,
     version: VersionId,
@@ -205,7 +205,7 @@ async fn version_has_references(
     }
     let Some(missing) = unreferenced.first().map(Hash::to_string).or(lost_manifest) else { return Ok(None) };
     // The version may have been overwritten or deleted since the page was read.
-    if !is_wanted(node, owner, version).await? {
+    if !is_version_live(node, owner, version).await? {
         return Ok(None);
     }
     // Recreate the missing references, which repair, `block purge` and loss acknowledgement depend on. Deleted references stay deleted.
@@ -290,7 +290,7 @@ async fn is_queued_here(node: &Arc<Node>, work: &Work, partition_key: &[u8]) -> 
 
 async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Result<Problem, WorkerError> {
     let BlockRefRow { block, version, owner, .. } = reference;
-    if is_wanted(node, owner, *version).await? {
+    if is_version_live(node, owner, *version).await? {
         return Ok(None);
     }
     let what = format!("block {block}, version {version} of {owner:?}");
@@ -312,19 +312,19 @@ async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Res
         return Ok(Some(("reference of a superseded version", what, Verdict::Pending)));
     }
     // The work may have been done between the two requests.
-    if !has_reference(node, *block, *version).await? || is_wanted(node, owner, *version).await? {
+    if !has_reference(node, *block, *version).await? || is_version_live(node, owner, *version).await? {
         return Ok(None);
     }
     Ok(Some(("reference without a version", what, Verdict::Problem)))
 }
 
 /// Compares the fingerprints of a partition with the other replicas'.
-pub(super) async fn replicas(
+pub(super) async fn compare_replicas(
     node: &Arc<Node>,
     partition: Partition,
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
-    if !is_first(node, partition) {
+    if !is_primary_verifier(node, partition) {
         return Ok(());
     }
     let peers = node.control.cluster.layout().current.nodes_of(partition).unwrap_or_default();
@@ -377,8 +377,8 @@ async fn differing_tables(
     let ours = ours.await?;
     let theirs: BTreeMap<TableId, RowSum> =
         theirs.totals.into_iter().map(|(table, _, sum)| (table, sum)).collect();
-    let of = |sums: &BTreeMap<TableId, RowSum>, table| sums.get(&table).copied().unwrap_or_default();
+    let sum_of = |sums: &BTreeMap<TableId, RowSum>, table| sums.get(&table).copied().unwrap_or_default();
     let compared = |table: &TableId| node.control.cluster.all_support(*table);
-    let differs = |table: &TableId| of(&ours, *table) != of(&theirs, *table);
+    let differs = |table: &TableId| sum_of(&ours, *table) != sum_of(&theirs, *table);
     Ok(TableId::ALL.into_iter().filter(|table| compared(table) && differs(table)).collect())
 }

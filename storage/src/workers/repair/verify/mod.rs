@@ -2,12 +2,12 @@
 //! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings. It deletes nothing. It queues the rebuild of a
 //! stale leaf index, and writes the missing references of live versions again.
 //!
-//! A finding is *pending* if queued work will resolve it, and *wrong* otherwise. Concurrent writes can cause transient mismatches, so
+//! A finding is *pending* if queued work will resolve it, and a *problem* otherwise. Concurrent writes can cause transient mismatches, so
 //! each one is checked again before it is counted. Checks that involve several nodes, such as whether replicas are equal, are run only
-//! by the first node of the partition's replica set, so that each finding is counted once.
+//! by the partition's replica with the lowest ID, so that each finding is counted once.
 //!
 //! `digests` confirms most blocks and versions by ordered scans. `rows` then reads a page of a partition, `lookups` checks the rest on other nodes,
-//! `shares` adds up what they hold of each block, and `disks` compares the index with the disks.
+//! `shares` checks each block's redundancy across replicas, and `disks` compares the index with the disks.
 
 mod digests;
 mod disks;
@@ -36,11 +36,11 @@ const COMPARE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Durably requests a verification, which begins once the node has synced with its peers.
 pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> {
-    let ask = |round: &mut Round| {
+    let request_round = |round: &mut Round| {
         round.request(0);
         background.verification.set_required(true);
     };
-    background.block_work.change_round(&background.node, NAME, ask).await?;
+    background.block_work.change_round(&background.node, NAME, request_round).await?;
     background.workers.wake(NAME);
     Ok(())
 }
@@ -76,7 +76,7 @@ impl Verify {
         if let Some((_, digests)) = self.0.lock().clone().filter(|(round, _)| *round == cursor.round) {
             return Ok(digests);
         }
-        // Digests read one replica instead of a quorum, so it should have the others' rows first.
+        // Wait for anti-entropy first, because digests read a single replica instead of a quorum.
         let (node, deadline) = (&background.node, background.node.env.now() + COMPARE_TIMEOUT);
         while !cursor.partitions.is_empty()
             && background.sync.is_compare_pending()
@@ -84,8 +84,8 @@ impl Verify {
         {
             tokio::time::sleep(COMPARE_POLL_INTERVAL).await;
         }
-        let is_alone = background.verification.is_required();
-        let checked = cursor.partitions.iter().filter(|p| is_alone || lookups::is_first(node, **p)).count();
+        let runs_all_checks = background.verification.is_required();
+        let checked = cursor.partitions.iter().filter(|p| runs_all_checks || lookups::is_primary_verifier(node, **p)).count();
         let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
         report.begin(node.env.now(), cursor.partitions.len() as u64 + 1);
@@ -123,14 +123,14 @@ impl Worker<Background> for Verify {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
-            let is_alone = background.verification.is_required();
-            let checks_shares = is_alone || lookups::is_first_connected(node, partition);
+            let runs_all_checks = background.verification.is_required();
+            let checks_shares = runs_all_checks || lookups::is_share_verifier(node, partition);
             if checks_shares {
                 shares::check(node, &page, &digests, &mut found).await?;
             }
-            let is_first = is_alone || lookups::is_first(node, partition);
+            let is_primary = runs_all_checks || lookups::is_primary_verifier(node, partition);
             let lost = background.block_work.lost();
-            lookups::claims(node, page, &digests, &lost, is_first, checks_shares, &mut found).await?;
+            lookups::check_claims(node, page, &digests, &lost, is_primary, checks_shares, &mut found).await?;
             let table_done = next.is_none();
             let table = if table_done { cursor.table + 1 } else { cursor.table };
             if table == TableId::ALL.len() {
@@ -138,7 +138,7 @@ impl Worker<Background> for Verify {
                     background.rebuild_leaf_index(partition, stale);
                 }
                 if cursor.scope == Scope::Everything {
-                    lookups::replicas(node, partition, &mut found).await?;
+                    lookups::compare_replicas(node, partition, &mut found).await?;
                 }
                 Some(Cursor { at: cursor.at + 1, table: 0, from: None, ..cursor.clone() })
             } else {
@@ -161,7 +161,7 @@ impl Worker<Background> for Verify {
         background.verification.add(cursor.round, found, next);
         if is_last {
             *self.0.lock() = None;
-            // Health reports the problems until a verification passes, also after a restart.
+            // Persist the counts, so that the health check reports the problems across restarts until a verification passes.
             let problems = background.verification.problems();
             let all = problems + background.verification.acknowledged_losses();
             background

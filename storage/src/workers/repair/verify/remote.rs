@@ -19,9 +19,9 @@ pub(super) async fn read<R: Row>(
     partition_key: Vec<u8>,
     sort_key: Vec<u8>,
 ) -> Result<Option<R>, WorkerError> {
-    let place = Hash::of(&partition_key);
+    let placement = Hash::of(&partition_key);
     let query = ReadRow { table: R::TABLE, partition_key, sort_key };
-    let replies = quorum::read(&node.control.cluster, place, query).await.map_err(WorkerError::other)?;
+    let replies = quorum::read(&node.control.cluster, placement, query).await.map_err(WorkerError::other)?;
     let copies = replies.into_iter().filter_map(|(_, reply)| reply.row).map(|row| codec::decode(&row));
     Ok(merge_copies(copies.collect::<Result<_, _>>().map_err(WorkerError::other)?))
 }

@@ -1,4 +1,4 @@
-//! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes the partition's sums.
+//! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes its fingerprints and counters.
 
 use crate::meta::{KeyRange, Space, View};
 use crate::node::Node;
@@ -152,23 +152,23 @@ fn wrong_sums(view: &dyn View, partition: u16) -> Result<Vec<(&'static str, Stri
     })?;
     for (base, counts) in counted {
         let stored = counters::read(view, &base)?;
-        let n = |n: i64| u64::try_from(n).unwrap_or(0);
+        let unsigned = |count: i64| u64::try_from(count).unwrap_or(0);
         let recount = IndexCounters {
-            objects: n(counts.objects),
-            bytes: n(counts.bytes),
-            uploads: n(counts.uploads),
-            parts: n(counts.parts),
-            part_bytes: n(counts.part_bytes),
+            objects: unsigned(counts.objects),
+            bytes: unsigned(counts.bytes),
+            uploads: unsigned(counts.uploads),
+            parts: unsigned(counts.parts),
+            part_bytes: unsigned(counts.part_bytes),
         };
         if stored != recount {
             wrong.push(("wrong counter", format!("{stored:?}, recounted {recount:?}")));
         }
         let stored = counters::read_k2v(view, &base)?;
         let recount = K2vCounts {
-            entries: n(counts.items),
-            conflicts: n(counts.conflicts),
-            values: n(counts.values),
-            bytes: n(counts.value_bytes),
+            entries: unsigned(counts.items),
+            conflicts: unsigned(counts.conflicts),
+            values: unsigned(counts.values),
+            bytes: unsigned(counts.value_bytes),
         };
         if stored != recount {
             wrong.push(("wrong counter", format!("{stored:?}, recounted {recount:?}")));

@@ -1,10 +1,10 @@
 //! Checks blocks across their replicas: whether each can be rebuilt, and whether it has redundancy to survive another loss.
 //!
-//! With whole copies, only the blocks that this node lacks are checked, and each node reports its own missing copies. With shares,
-//! a single node's state does not show whether a block is recoverable.
+//! With whole copies, only the blocks that this node lacks are checked, and each node reports its own missing copies. Where nodes store
+//! smaller *shares* (an erasure-coded fragment, or nothing), a single node's state does not show whether a block is recoverable.
 
 use super::digests::Digests;
-use super::lookups::{ATTEMPTS, PAUSE, describe, is_still_down, is_wanted};
+use super::lookups::{ATTEMPTS, PAUSE, describe, is_still_down, is_version_live};
 use super::remote::DEADLINE;
 use super::rows::{Claim, Page};
 use crate::node::Node;
@@ -57,7 +57,7 @@ pub(super) async fn check(
 ) -> Result<(), WorkerError> {
     let partition = page.partition;
     let has_shares = node.control.cluster.layout().has_shares(partition);
-    let counts = |kind: &str| has_shares || kind != NO_REDUNDANCY;
+    let is_reportable = |kind: &str| has_shares || kind != NO_REDUNDANCY;
     let mut references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
     if !has_shares {
         references.retain(|reference| !digests.confirms_block(&reference.block));
@@ -68,11 +68,11 @@ pub(super) async fn check(
         references = lacking.map(|(reference, _)| reference).collect();
     }
     let first_survey: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
-    // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second survey after
-    // that check is conclusive.
+    // An upload in progress can have references whose blocks are not stored yet. To avoid false positives, keep only the committed
+    // versions, and query the replicas again for their blocks.
     let mut suspects = Vec::new();
     for (reference, finding) in references.iter().zip(first_survey) {
-        if finding.is_some_and(counts) && is_wanted(node, &reference.owner, reference.version).await? {
+        if finding.is_some_and(is_reportable) && is_version_live(node, &reference.owner, reference.version).await? {
             suspects.push(*reference);
         }
     }
@@ -82,7 +82,7 @@ pub(super) async fn check(
             Some(LOST_BLOCK | NEEDS_UNREACHABLE_NODE) if reference.is_loss_acknowledged() => {
                 found.acknowledged.push(describe(reference));
             }
-            Some(kind) if counts(kind) => found.add_problem(kind, describe(reference)),
+            Some(kind) if is_reportable(kind) => found.add_problem(kind, describe(reference)),
             _ => {}
         }
     }
