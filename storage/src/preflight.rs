@@ -113,13 +113,13 @@ fn announced_address(config: &StorageConfig) -> Option<Problem> {
     let addr = config.rpc_public_addr.as_ref().unwrap_or(&config.rpc_bind_addr).clone();
     let peer =
         |kinds: &[Host]| config.bootstrap_peers.iter().find(|peer| kinds.contains(&Host::of(&peer.addr)));
-    let cannot_dial = match Host::of(&addr) {
+    let remote_peer = match Host::of(&addr) {
         // Containers that list each other by service name work without announcing an address.
         Host::Wildcard => peer(&[Host::Remote]),
         Host::Loopback => Some(peer(&[Host::Remote, Host::ShortName])?),
         Host::ShortName | Host::Remote => return None,
     };
-    Some(match cannot_dial {
+    Some(match remote_peer {
         Some(peer) => Problem::Unreachable { addr, peer: peer.addr.clone() },
         None => Problem::Wildcard { addr },
     })

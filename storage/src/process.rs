@@ -106,8 +106,8 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
     }
     let trust_file = config.metadata_dir.join(TRUST_FILE);
     if trust_file.exists() {
-        // Restore the metadata now. If the mirror is damaged, the node stays empty and must resynchronize from its peers, so the trust file is
-        // removed.
+        // The trust file asks the node to accept metadata restored from the mirror on its data disks. If the mirror is damaged, the node stays empty
+        // and must resynchronize from its peers, so the file is removed.
         recovery::prepare(&engine, &disks, &owner, PlantedBugs::default())?;
         if meta::format::is_unused(&engine)? {
             remove(&trust_file)?;
@@ -181,11 +181,11 @@ const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 /// Completes when the metadata engine has failed and the node must restart to restore writes. While the file system is full, a restart would not
 /// help, so the node stays up to serve reads. Pings the service manager's watchdog while waiting.
 async fn wait_for_engine_failure(node: Arc<Node>) -> String {
-    let pause =
+    let check_interval =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {
         service::ping_watchdog();
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(check_interval).await;
         let engine = node.rows.engine.clone();
         let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
         let reason = match synced.await {

@@ -36,7 +36,7 @@ pub struct Round {
     pub paused: bool,
     /// The number of faults found by the last finished round.
     pub faults: u64,
-    /// The disks that the last finished round knew. A rebalance stores each disk's placement weight as the value; a block scan stores whether the
+    /// The node's disks as of the last finished round. A rebalance stores each disk's placement weight as the value; a block scan stores whether the
     /// disk was lost.
     pub disks: BTreeMap<DiskId, u64>,
 }

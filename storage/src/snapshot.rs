@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Snapshots kept; older ones are removed when a new one is complete.
 const MAX_SNAPSHOTS: usize = 2;
 /// Bytes written to the copy at once.
-const BATCH: usize = 4 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 /// The name suffix of an unfinished snapshot.
 const UNFINISHED: &str = ".unfinished";
 
@@ -116,7 +116,7 @@ impl Snapshots {
         std::fs::rename(&unfinished, &path).map_err(io("cannot rename the snapshot to", &path))?;
         sync(&self.dir).map_err(io("cannot sync", &self.dir))?;
         self.remove_old()?;
-        let bytes = size_of(&path).map_err(io("cannot read", &path))?;
+        let bytes = directory_size(&path).map_err(io("cannot read", &path))?;
         Ok(SnapshotTaken { path: path.display().to_string(), bytes, entries })
     }
 
@@ -177,8 +177,8 @@ impl Snapshots {
     }
 }
 
-/// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
-/// [`crate::meta::format::mark_untrusted`].
+/// The reason why `engine` may lack acknowledged writes, or `None` if it is trusted. For a restored snapshot, this is its time in milliseconds. For
+/// other reasons, see [`crate::meta::format::mark_untrusted`].
 pub fn untrusted_reason(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
     Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
 }
@@ -207,7 +207,7 @@ pub(crate) fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaEr
         view.scan(space, &KeyRange::all(), Direction::Forward, &mut |key, value| {
             batch.put(space, key.clone(), value.clone());
             entries += 1;
-            if batch.bytes() >= BATCH
+            if batch.bytes() >= BATCH_BYTES
                 && let Err(error) = copy.commit(std::mem::take(&mut batch), false)
             {
                 failed = Some(error);
@@ -223,12 +223,12 @@ pub(crate) fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaEr
     Ok(entries)
 }
 
-fn size_of(path: &Path) -> std::io::Result<u64> {
+fn directory_size(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let meta = entry.metadata()?;
-        bytes += if meta.is_dir() { size_of(&entry.path())? } else { meta.len() };
+        bytes += if meta.is_dir() { directory_size(&entry.path())? } else { meta.len() };
     }
     Ok(bytes)
 }

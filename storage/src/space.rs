@@ -103,9 +103,9 @@ pub fn disk_free(disk: &DiskStats) -> u64 {
     if disk.health.accepts_writes() { disk.available } else { 0 }
 }
 
-/// What a data disk's free space is measured against: its configured capacity, or else its file system.
+/// A data disk's total size: its configured capacity, or else the size of its file system.
 pub fn disk_size(disk: &DiskStats) -> u64 {
-    // The weight is fixed at start, and the file system may have grown since.
+    // `weight` is the disk's size at startup, and the file system may have grown since.
     disk.weight.max(disk.available).min(disk.total)
 }
 

@@ -152,22 +152,22 @@ impl Catalog {
     /// The next runs to merge, and whether they include the oldest run. A recovery point's last run is never merged with later runs, so that the
     /// point keeps sharing its files with later states.
     pub(super) fn next_merge(&self, max_bytes: u64) -> Option<(Vec<RunInfo>, bool)> {
-        let ends_point =
+        let is_last_of_point =
             |run: &RunInfo| self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run));
-        for (number, period) in self.newest()?.runs.split_inclusive(ends_point).enumerate() {
-            for (index, run) in period[..period.len() - 1].iter().enumerate() {
-                let later = &period[index + 1..];
+        for (group_index, group) in self.newest()?.runs.split_inclusive(is_last_of_point).enumerate() {
+            for (index, run) in group[..group.len() - 1].iter().enumerate() {
+                let later = &group[index + 1..];
                 let entries: u64 = later.iter().map(|run| run.entries).sum();
-                let is_oldest = number == 0 && index == 0;
+                let is_oldest = group_index == 0 && index == 0;
                 let is_due = if is_oldest {
                     // A deletion counts twice, because this merge also drops the entry that it deletes.
                     entries + later.iter().map(|run| run.deletions).sum::<u64>() >= run.entries
                 } else {
                     entries >= MERGE_RATIO * run.entries
-                        || number > 0 && period.last().is_some_and(ends_point)
+                        || group_index > 0 && group.last().is_some_and(is_last_of_point)
                 };
-                if is_due && period[index..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
-                    return Some((period[index..].to_vec(), is_oldest));
+                if is_due && group[index..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
+                    return Some((group[index..].to_vec(), is_oldest));
                 }
             }
         }

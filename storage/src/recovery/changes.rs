@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Changes of this size are written without further delay.
+/// The buffer is flushed without further delay once it reaches this size.
 const FLUSH_BYTES: usize = 8 << 20;
 /// The buffer is discarded above this size, so that a slow disk never holds up commits. The mirror then finds the changes by comparing itself with
 /// the database.

@@ -98,12 +98,12 @@ impl DiskCopy {
 
     pub(super) fn update(&self, update: &Update, backlog: &Backlog) -> Result<(), RecoveryError> {
         let merging = self.writing.lock();
-        let failed = RecoveryError::io(&*self.disk);
+        let io_error = RecoveryError::io(&*self.disk);
         let mut catalog = (*self.catalog()).clone();
-        if self.disk.create_dir(DIRECTORY).map_err(&failed)? || catalog.states.is_empty() {
-            self.disk.sync_dir("").map_err(&failed)?;
+        if self.disk.create_dir(DIRECTORY).map_err(&io_error)? || catalog.states.is_empty() {
+            self.disk.sync_dir("").map_err(&io_error)?;
         }
-        let files = self.run_files().map_err(&failed)?;
+        let files = self.run_files().map_err(&io_error)?;
         let exists = |run: &RunInfo| files.contains(&run.id);
         let newest = catalog.newest().map(|state| (state.id, state.runs.clone()));
         for state in &mut catalog.states {
@@ -192,13 +192,13 @@ impl DiskCopy {
 
     /// Saves the catalog, and removes the runs that it does not list.
     fn save(&self, catalog: Catalog, merging: Option<u64>) -> Result<(), RecoveryError> {
-        let failed = RecoveryError::io(&*self.disk);
-        catalog.save(&*self.disk).map_err(&failed)?;
+        let io_error = RecoveryError::io(&*self.disk);
+        catalog.save(&*self.disk).map_err(&io_error)?;
         let listed = catalog.run_sizes();
         self.catalog.store(Arc::new(catalog));
-        for id in self.run_files().map_err(&failed)? {
+        for id in self.run_files().map_err(&io_error)? {
             if !listed.contains_key(&id) && Some(id) != merging {
-                self.disk.remove(&run_path(id)).map_err(&failed)?;
+                self.disk.remove(&run_path(id)).map_err(&io_error)?;
             }
         }
         Ok(())

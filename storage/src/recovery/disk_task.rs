@@ -92,7 +92,7 @@ impl DiskTask {
         self.progress.lock().error.clone()
     }
 
-    /// Returns the catalog once after it was read. The caller must import its points.
+    /// Returns the loaded catalog, at most once. The caller must import its points.
     pub(super) fn take_loaded(&self) -> Option<Arc<Catalog>> {
         let mut progress = self.progress.lock();
         let catalog = progress.copy.as_ref().filter(|_| !progress.is_imported)?.catalog();

@@ -243,7 +243,7 @@ impl Mirror {
         }
     }
 
-    /// As [`Mirror::status`], without the points that are only on offline disks. Those protect nothing now, but can still be released.
+    /// As [`Mirror::status`], without the points that are only on offline disks. Such points are unreadable, but can still be released.
     pub fn readable_status(&self) -> RecoveryStatus {
         let (mut status, readable) = (self.status(), self.node.blocks.store.readable_disks());
         let inner = self.inner.lock();

@@ -1,7 +1,7 @@
 //! The metadata mirror on the data disks, and recovery points (`storage/docs/recovery-format.md`).
 //!
-//! Every data disk holds a copy of the node's metadata as immutable sorted files (`run`). A `catalog` lists *states*, each a list of runs.
-//! The last state follows the database. A recovery point is an earlier state that is kept, and shares its runs with the later ones.
+//! Every data disk holds a copy of the node's metadata as immutable sorted files (`run`). A `catalog` lists *states*, each a list of runs. The newest
+//! state tracks the live database. A recovery point is an earlier state that is kept, and shares its runs with the later ones.
 //!
 //! `changes` records what is committed, `mirror` decides when a state is written, and `disk_copy` writes it to one disk. `schedule` has the
 //! rules for points. `view` reads a state, for `restore`, for extraction, and to decide which released blocks a point needs.

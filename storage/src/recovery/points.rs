@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A point's sequence number, and its state on each disk that has it.
+/// A point's sequence number, and its metadata snapshot on each disk that stores the point.
 pub(super) type PointCopies = (u64, Vec<(Arc<dyn Disk>, State)>);
 
 /// All recovery points of a node. Their files are opened on first use, so that sleeping disks are not woken unnecessarily.

@@ -29,7 +29,7 @@ fn append_entry(page: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     page.extend_from_slice(value.unwrap_or_default());
 }
 
-/// Writes a run. Its file is removed unless [`RunWriter::finish`] returns it.
+/// Writes a run. The file is removed on drop unless [`RunWriter::finish`] has succeeded.
 pub(super) struct RunWriter<'a> {
     disk: &'a dyn Disk,
     file: Option<Arc<dyn DiskFile>>,
@@ -84,15 +84,15 @@ impl<'a> RunWriter<'a> {
     }
 
     fn write(&mut self) -> Result<Arc<dyn DiskFile>, RecoveryError> {
-        let (failed, len) = (RecoveryError::io(self.disk), self.unwritten.len() as u64);
-        if self.disk.space().map_err(&failed)?.available < self.reserve + len {
+        let (io_error, len) = (RecoveryError::io(self.disk), self.unwritten.len() as u64);
+        if self.disk.space().map_err(&io_error)?.available < self.reserve + len {
             return Err(RecoveryError::NoSpace { disk: self.disk.name() });
         }
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.file.insert(self.disk.create(&run_path(self.info.id)).map_err(&failed)?).clone(),
+            None => self.file.insert(self.disk.create(&run_path(self.info.id)).map_err(&io_error)?).clone(),
         };
-        file.write_at(&self.unwritten, self.info.bytes).map_err(&failed)?;
+        file.write_at(&self.unwritten, self.info.bytes).map_err(&io_error)?;
         // Start writeback now, because one long sync at the end would delay the syncs of clients' blocks.
         file.start_writeback(self.info.bytes..self.info.bytes + len);
         self.info.bytes += len;
@@ -116,7 +116,7 @@ impl<'a> RunWriter<'a> {
 impl Drop for RunWriter<'_> {
     fn drop(&mut self) {
         if self.file.take().is_some() {
-            // If this fails, the file is removed with the other unlisted runs after the next state.
+            // If this fails, the next catalog update removes the file, as it does all unlisted runs.
             let _ = self.disk.remove(&run_path(self.info.id));
         }
     }
@@ -137,10 +137,10 @@ impl Page {
 
     fn parse(frame: &Bytes) -> Option<Self> {
         let bytes = frame.slice_ref(frame_payload(frame)?);
-        let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+        let read_u32 = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
         let (mut at, mut entries) = (0, Vec::new());
         while at < bytes.len() {
-            let (key, value_len) = (at + 8..(at + 8).checked_add(word(at)?)?, word(at + 4)?.checked_sub(1));
+            let (key, value_len) = (at + 8..(at + 8).checked_add(read_u32(at)?)?, read_u32(at + 4)?.checked_sub(1));
             at = key.end.checked_add(value_len.unwrap_or(0)).filter(|end| *end <= bytes.len())?;
             entries.push((key, value_len));
         }

@@ -3,8 +3,8 @@
 //! *Daily* points are taken on a schedule, and *extra* points on request. A point begins to *age* once a later daily point is stored. Its age is
 //! measured by two clocks, the wall clock and the node's running time, and it expires when both reach the retention period.
 //!
-//! A point leaves the disks only when it is listed as released here. An unknown point on a disk is added to the record, so losing the
-//! record or rolling it back can only keep points longer.
+//! A point is deleted from the disks only when it is listed as released here. An unknown point on a disk is added to the record, so losing the record
+//! or rolling it back can only keep points longer.
 
 use super::catalog::{Catalog, State};
 use crate::meta::{Batch, Engine, MetaError, Space, View};
@@ -150,8 +150,8 @@ impl Schedule {
         })
     }
 
-    /// The points that have aged enough by both clocks. The wall clock counts in either direction, so that a point which began to age under a
-    /// clock that was years ahead still expires.
+    /// The points that have aged enough by both clocks. Wall-clock age is an absolute difference, so that a point whose start time came from a clock
+    /// that was years ahead still expires.
     pub(super) fn expired(&self, now_ms: u64, min_wall_ms: u64, min_running_ms: u64) -> Vec<u64> {
         let has_expired = |(wall_ms, running_ms): (u64, u64)| {
             now_ms.abs_diff(wall_ms) >= min_wall_ms && running_ms >= min_running_ms
@@ -190,7 +190,7 @@ pub fn list_stopped(engine: &dyn Engine) -> Result<Vec<RecoveryPoint>, MetaError
     Ok(Schedule::load(engine)?.unwrap_or_default().list())
 }
 
-/// Releases points of a stopped node. It frees their space after its next start.
+/// Releases points of a stopped node. The node frees their space after its next start.
 pub fn release_stopped(engine: &dyn Engine, ids: &[u64]) -> Result<(), MetaError> {
     let Some(mut schedule) = Schedule::load(engine)? else { return Ok(()) };
     schedule.release(ids);

@@ -40,7 +40,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Reads the next entry into `head`, if that is empty. After an error, the cursor continues behind the damaged page.
+    /// Reads the next entry into `head`, if that is empty. After an error, the cursor continues after the damaged page.
     fn fill(&mut self, from: &[u8]) -> Result<(), Damage> {
         while self.head.is_none() {
             if let Some((page, at)) = &mut self.page
@@ -200,9 +200,9 @@ impl View for StateView {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<(), MetaError> {
-        let failed = |reason: String| MetaError::Mirror { reason };
+        let mirror_error = |reason: String| MetaError::Mirror { reason };
         if direction == Direction::Reverse {
-            return Err(failed("it does not support reverse scans".into()));
+            return Err(mirror_error("it does not support reverse scans".into()));
         }
         let mut range = range.clone();
         loop {
@@ -215,10 +215,10 @@ impl View for StateView {
             }
             if range.from == start {
                 let least_damaged = failures.iter().min_by_key(|(_, damage)| damage.to.is_none());
-                let (runs, _) = least_damaged.ok_or_else(|| failed("no disk has this state".into()))?;
+                let (runs, _) = least_damaged.ok_or_else(|| mirror_error("no disk has this state".into()))?;
                 return self
                     .scan_copy(runs, space, &mut range, self.on_damage, visit)
-                    .map_err(|damage| failed(damage.to_string()));
+                    .map_err(|damage| mirror_error(damage.to_string()));
             }
         }
     }

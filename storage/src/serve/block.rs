@@ -5,9 +5,8 @@
 //!
 //! A packed block is written with a redo record of its rows, so that one sync makes both durable (`write_ahead.rs`).
 //!
-//! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is
-//! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
-//! bytes without an entry, which a scan of the disks finds.
+//! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is answered only after bytes, index entry
+//! and reference are durable. At worst, a crash leaves an orphaned block without an index entry, which a disk scan finds.
 
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
@@ -95,7 +94,7 @@ impl Service {
             .try_acquire_many_owned(envelope.len() as u32)
             .ok()
             .filter(|_| is_backlog_short);
-        let passes = permit.is_some();
+        let is_relaying = permit.is_some();
         if let Some(permit) = permit {
             // Relay the block without the object's rows, because only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
@@ -107,7 +106,7 @@ impl Service {
             });
         }
         self.store_block(epoch, put, None, envelope, arrival).await?;
-        reply(&PassBlockReply { passes })
+        reply(&PassBlockReply { passes: is_relaying })
     }
 
     /// Validates a put and receives its block. Clears `put.write` unless this node will stage those rows in the block's redo record.
@@ -157,8 +156,8 @@ impl Service {
             self.check_space(&write.rows).await?;
         }
         let mut guard = self.node.blocks.checkpoints.begin();
-        let (_lock, before) = self.lock_for_put(block).await?;
-        let replaces_fragment = before.is_some_and(|before| before.fragment.is_some());
+        let (_lock, existing) = self.lock_for_put(block).await?;
+        let replaces_fragment = existing.is_some_and(|existing| existing.fragment.is_some());
         // Replay never overwrites an index entry, so replacing a fragment needs an engine sync instead of a redo record.
         let writes_redo = self.node.blocks.store.syncs()
             && !replaces_fragment
@@ -167,8 +166,8 @@ impl Service {
             object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
-        let (mut put, mut replaced, mut record, mut spooled) = (None, None, None, None);
-        let job = match before {
+        let (mut put, mut replaced, mut record, mut spool_reservation) = (None, None, None, None);
+        let job = match existing {
             // Deduplicated: the bytes are here already, only the reference is new.
             Some(location)
                 if (!replaces_fragment
@@ -181,7 +180,7 @@ impl Service {
             _ => {
                 let partition =
                     self.node.control.cluster.layout().partition_of(&placement_hash_of_block(&block));
-                spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
+                spool_reservation = self.node.claim_spool(partition, envelope.len() as u64)?;
                 let put_guard = put.insert(self.background.block_work.guard_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Store };
                 let redo = RedoRecord { epoch, write, staged };
@@ -189,7 +188,7 @@ impl Service {
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
                 put_guard.set_location(location);
-                replaced = before.filter(|_| replaces_fragment);
+                replaced = existing.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
                 record = is_staged.then(|| Record { round: guard.round(), block, location });
                 let job = Job::block(redo.write, self.entries_of_copy(block, &location));
@@ -198,7 +197,7 @@ impl Service {
         };
         let mut outcome = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
         // Release the space reserved on a witness node only now, because its usage does not include the block before the commit.
-        drop(spooled);
+        drop(spool_reservation);
         refuse_deleted(&outcome.refused)?;
         if outcome.is_written() {
             guard.committed();

@@ -6,7 +6,7 @@ use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 impl Service {
     pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> HandlerResult {
         let pool = self.node.control.cluster.pool();
-        // While this long poll is open, the peer can be asked to connect back. Reconnect at once if it is considered down.
+        // While this long poll is open, the peer can be asked to connect back. If the peer is marked down, retry it now.
         pool.probe(request.peer);
         reply(&pool.bridge().await_callers(request.peer).await)
     }

@@ -27,12 +27,12 @@ impl Service {
         let Request { epoch, message: read, .. } = request;
         self.check_shard(read.shard)?;
         self.check_events_decided(read.shard)?;
-        let marks = FeedRow {
+        let watermarks = FeedRow {
             bucket: read.shard.bucket,
             shard: read.shard.index,
             entry: FeedEntry::Marks(read.raise),
         };
-        let row = RowBytes { table: TableId::Feed, bytes: codec::encode(&marks) };
+        let row = RowBytes { table: TableId::Feed, bytes: codec::encode(&watermarks) };
         let rows = if read.raise.is_zero() { Vec::new() } else { vec![row] };
         self.node.rows.submit_at(epoch, Job::rows(WriteRows::new(WriteMode::Merge, rows))).await?;
         let (shard, tables) = (read.shard, self.node.rows.plane()?.tables);
@@ -81,9 +81,9 @@ impl Service {
 
     #[expect(clippy::unused_async, reason = "the signature of all handlers")]
     pub(super) async fn use_lease(&self, Request { message, .. }: Request<UseLease>) -> HandlerResult {
-        let is_large =
+        let is_status_too_long =
             matches!(&message.action, LeaseAction::Take { status } if status.len() > MAX_LEASE_STATUS);
-        if is_large || message.name.len() > MAX_SUBSCRIBER {
+        if is_status_too_long || message.name.len() > MAX_SUBSCRIBER {
             return Err(RpcError::bad_request("the name or the status of a lease is too long"));
         }
         let state = self.leases.apply(message, self.node.env.now());

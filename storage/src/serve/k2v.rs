@@ -76,11 +76,11 @@ impl Service {
             self.node.control.check_placement(place)?;
         }
         self.node.rows.metadata_space.check()?;
-        let added = items
+        let added_bytes = items
             .iter()
             .filter_map(|item| Some((item.sort_key.len() + item.value.as_ref()?.len()) as u64))
             .sum();
-        if added > 0 && !self.node.blocks.store.space_limit().claim_rows(added) {
+        if added_bytes > 0 && !self.node.blocks.store.space_limit().claim_rows(added_bytes) {
             return Err(BlockError::NoSpace.into());
         }
         let outcome = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
@@ -91,11 +91,11 @@ impl Service {
                 Err(reason) => refused.push((index, reason)),
             }
         }
-        let held = Some((self.node.id, epoch));
-        write_batch(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_stragglers)
+        let already_stored_on = Some((self.node.id, epoch));
+        write_batch(&self.node.control.cluster, rows, WriteMode::Merge, already_stored_on, &self.k2v_stragglers)
             .await
             .map_err(|e| {
-                // The write is stored here and may still spread. The caller may retry once on another node, and must not report that
+                // The write is stored here and may still be replicated. The caller may retry once on another node, and must not report that
                 // nothing was written.
                 RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
             })?;
@@ -189,7 +189,7 @@ impl Service {
             k2v.hub.add(session, epoch, base, watch.clone()).map_err(hub_error)?;
             watches.push(watch);
         }
-        let hub = k2v.clone();
+        let k2v_state = k2v.clone();
         let find_changed = move |rows: &Rows| {
             let log_position = k2v.log_position(&*rows.engine)?;
             let view = rows.engine.snapshot();
@@ -202,7 +202,7 @@ impl Service {
             Ok(changed)
         };
         for id in self.node.rows.blocking(find_changed).await? {
-            hub.hub.fire(session, id);
+            k2v_state.hub.fire(session, id);
         }
         // Fail if the epoch has changed meanwhile, because watches added under the old one are no longer active.
         self.node.control.check_epoch(epoch)?;

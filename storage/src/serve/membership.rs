@@ -100,8 +100,8 @@ impl Service {
         let working = disks.iter().filter(|disk| disk.health.accepts_reads());
         let used_bytes =
             Some(working.map(|disk| disk.live_bytes + disk.dead_bytes + disk.retained_bytes).sum());
-        // Check for unqueued losses before reading the resync queue, so that a lost block that is queued meanwhile shows in at least one of the
-        // two.
+        // Check for lost blocks that are not yet in the resync queue before reading that queue. In the reverse order, a block that is queued between
+        // the two reads would be missed by both.
         let has_unqueued_losses =
             self.node.blocking(|node| Ok(block_scan::has_unqueued_losses(node)?)).await?;
         let status = self.node_status(disks).await?;
@@ -121,7 +121,7 @@ impl Service {
         reply(&NodeReport {
             hosting,
             status,
-            // Report the node as unsynced until it knows what it lacks, so that cluster health does not count it as a replica.
+            // Report the node as unsynced until it has found its missing blocks, so that cluster health does not count it as a replica.
             synced: if has_unqueued_losses || self.background.verification.is_required() {
                 0
             } else {

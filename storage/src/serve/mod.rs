@@ -1,7 +1,7 @@
 //! The storage node's RPC service: dispatches each message to its handler.
 //!
-//! This is the layer above the node and its workers. Message types that check the epoch are refused unless they carry this node's layout
-//! epoch. Each handler checks for itself whether the node serves the partition. Both checks are in `node::Control`.
+//! This is the layer above the node and its workers. Messages with `CHECKS_EPOCH` are refused unless they carry this node's layout epoch. Each
+//! handler checks for itself whether the node serves the partition. Both checks are in `node::Control`.
 
 mod block;
 mod bridge;

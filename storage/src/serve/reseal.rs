@@ -21,13 +21,13 @@ impl Service {
         }
         // Durably record the scanned generation. Crash recovery then never replays a row of an older generation, which this reply would have
         // missed.
-        let mut scanned = Batch::new();
-        scanned.put(Space::Node, staged::SCANNED_GENERATION, message.generation.to_be_bytes().to_vec());
-        let known =
+        let mut batch = Batch::new();
+        batch.put(Space::Node, staged::SCANNED_GENERATION, message.generation.to_be_bytes().to_vec());
+        let stored_generation =
             self.node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, staged::SCANNED_GENERATION)?));
         let commit = &self.node.rows.plane()?.commit;
-        if known.await?.is_none_or(|known| known[..] != message.generation.to_be_bytes()) {
-            commit.submit(Job::entries(scanned)).await?;
+        if stored_generation.await?.is_none_or(|stored_generation| stored_generation[..] != message.generation.to_be_bytes()) {
+            commit.submit(Job::entries(batch)).await?;
         }
         commit.barrier().await?;
         let assigned = control.cluster.layout().current.partitions_of(control.id);

@@ -26,7 +26,7 @@ impl Service {
         match (role, senders) {
             (None | Some(MemberRole::Gateway), _) | (_, Senders::Members) => Ok(()),
             (Some(MemberRole::Storage), Senders::Layout) if cluster.layout().has_role(peer) => Ok(()),
-            // Transient, because either side may just have an outdated layout.
+            // The error is transient, because either side may have an outdated layout.
             (Some(MemberRole::Storage), Senders::Layout) => Err(RpcError::remote(
                 RemoteCode::NotReady,
                 format!("a node without a role in the layout may not send {what}"),

@@ -19,7 +19,7 @@ use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply
 const CONCURRENT_READS: usize = 2;
 
 impl Service {
-    /// Confirms this node's share of each block. Reads references before data, because a live reference prevents release between the two reads.
+    /// Confirms this node's share of each block. References are read first: a live one keeps the block from being deleted before its data is read.
     pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_SHOW_SHARES, "blocks")?;
         let plane = self.node.rows.plane()?;
@@ -28,15 +28,15 @@ impl Service {
             let view = node.rows.engine.snapshot();
             let overlay = Overlay::new(&*view);
             let compare = |(block, digest): (Hash, Hash)| {
-                let is_equal =
+                let references_match =
                     tables.references(&overlay, &block).is_ok_and(|ours| ours.digest == Some(digest))
                         || node.control.planted.has(PlantedBug::TrimIgnoresReferences);
-                (block, is_equal && node.control.check_placement(&placement_hash_of_block(&block)).is_ok())
+                (block, references_match && node.control.check_placement(&placement_hash_of_block(&block)).is_ok())
             };
             Ok(message.blocks.into_iter().map(compare).collect::<Vec<_>>())
         });
         let confirm =
-            |(block, is_equal): (Hash, bool)| async move { is_equal && self.has_intact_share(block).await };
+            |(block, references_match): (Hash, bool)| async move { references_match && self.has_intact_share(block).await };
         let confirmed = stream::iter(compared.await?).map(confirm).buffered(CONCURRENT_READS).collect().await;
         // Wait for a commit barrier, because the snapshot may include a commit that is not durable yet.
         plane.commit.barrier().await?;

@@ -30,7 +30,7 @@ fn shard_of(write: &WriteRows) -> Option<Vec<u8>> {
 }
 
 impl Service {
-    /// Registers a put that includes rows. They stay in `put` only if this node will stage them.
+    /// Registers an incoming put that includes rows, so that other requests can await its block. Clears `put.write` unless the rows will be staged.
     pub(super) fn begin_arrival(
         &self,
         peer: NodeId,
@@ -87,8 +87,8 @@ impl Service {
         self.node.rows.read_inline(read).await
     }
 
-    /// If a redo record holds `write`, returns guards that keep both the checkpoint and the record's block in place. The write then needs
-    /// no sync: moving either of them afterwards syncs the metadata.
+    /// If a redo record holds `write`, returns guards that prevent a checkpoint past the record and a move of its block. The write then needs no
+    /// sync, because a crash replays the record, and a later checkpoint or move syncs the metadata.
     pub(super) async fn pin_redo_record(
         &self,
         epoch: u64,

@@ -1,8 +1,8 @@
 //! Handlers for anti-entropy: other storage nodes read this node's fingerprint totals, leaves and rows (`tables::compare`).
 //!
-//! Guarantee: a request at one epoch sees every write that this node acknowledged under an earlier one. The request is refused unless this
-//! node is at the same epoch, and is served only after a commit barrier, which no write of an earlier epoch can follow. Partitions of which
-//! this node has no complete copy are refused.
+//! Guarantee: a request at one epoch sees every write that this node acknowledged under an earlier one. The request is refused unless this node is at
+//! the same epoch, and is served only after a commit barrier, after which no write of an earlier epoch can commit. Partitions of which this node has
+//! no complete copy are refused.
 //!
 //! A node of an earlier release cannot decode a reply that names a table it does not know. Such a table is therefore not compared until all
 //! nodes know it.

@@ -28,14 +28,14 @@ impl Service {
         if message.mode == WriteMode::Put || !message.events.is_empty() {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
         }
-        let staged = self.pin_redo_record(epoch, &message).await;
+        let redo_pin = self.pin_redo_record(epoch, &message).await;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_overwrite(message.mode, &message.rows).await?;
         // Merges of replicated rows need no feed events, because the original writes already recorded them.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.check_space(&message.rows).await?;
         let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());
-        let job = if staged.is_some() { job.without_sync() } else { job };
+        let job = if redo_pin.is_some() { job.without_sync() } else { job };
         let outcome = self.node.rows.submit_at(epoch, job).await?;
         reply(&WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
     }
@@ -96,7 +96,7 @@ impl Service {
         Ok(shard.map(|partition_key| FeedOfWrite { partition_key, is_sender_old }))
     }
 
-    /// Checks that a row belongs to a partition that this node serves, and is sealed under the newest key generation. Returns its
+    /// Checks that a row belongs to a partition that this node serves, and is encrypted with the newest key generation. Returns its
     /// partition key.
     ///
     /// Key rotation relies on this check. Once all nodes know a generation, no row of an earlier one can be written, so the rotation is complete

@@ -41,12 +41,12 @@ impl Undecided {
 
     /// Checks a listing page. A row cannot affect a common prefix whose first live row (`witness`) sorts before it.
     pub(super) fn check_list(&self, page: &ListKeysReply) -> Result<(), RpcError> {
-        let hides = |entry: &ListEntry, row: &ObjectRow| {
+        let is_in_listed_prefix = |entry: &ListEntry, row: &ObjectRow| {
             matches!(entry, ListEntry::Prefix { prefix, witness } if row.key.starts_with(prefix)
                 && codec::decode::<ObjectRow>(witness).is_ok_and(|witness| witness.key < row.key))
         };
         self.refuse_if(|row| {
-            is_below(row, page.next.as_ref()) && !page.entries.iter().any(|entry| hides(entry, row))
+            is_below(row, page.next.as_ref()) && !page.entries.iter().any(|entry| is_in_listed_prefix(entry, row))
         })
     }
 }

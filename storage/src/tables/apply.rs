@@ -70,9 +70,9 @@ impl Tables {
         let mut outcomes = Vec::with_capacity(rows.len());
         let (mut referenced, mut refused) = (Vec::new(), Vec::new());
         if mode == WriteMode::Put
-            && let Some(null) = self.admit_marker(overlay, rows)?
+            && let Some(null_version_stamp) = self.admit_marker(overlay, rows)?
         {
-            let outcomes = vec![RowOutcome::Outdated(null); rows.len()];
+            let outcomes = vec![RowOutcome::Outdated(null_version_stamp); rows.len()];
             return Ok(Applied { outcomes, kept: false, referenced, refused });
         }
         for row in rows {
@@ -122,7 +122,7 @@ impl Tables {
         let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
         let arrived_live = new.is_live();
-        let arrival = new.work_on_arrival();
+        let arrival_work = new.work_on_arrival();
         if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
             && let Err(promised) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
@@ -163,7 +163,7 @@ impl Tables {
                         }
                         _ => RowOutcome::Written,
                     };
-                    if let Some(work) = arrival.filter(|_| old.is_live()) {
+                    if let Some(work) = arrival_work.filter(|_| old.is_live()) {
                         queue::add(overlay, key.partition(), work, now_ms);
                     }
                     let live = arrived_live.then(|| old.is_live());
@@ -183,7 +183,7 @@ impl Tables {
             old.row.check_change(&merged, now_ms, &read)?;
         }
         let old = old.map(|old| (old.row, old.stored));
-        if let Some(work) = arrival.filter(|_| merged.is_live()) {
+        if let Some(work) = arrival_work.filter(|_| merged.is_live()) {
             queue::add(overlay, key.partition(), work, now_ms);
         }
         if let Some((table, sort_key, work)) = merged.parent().filter(|_| merged.is_live())

@@ -5,8 +5,8 @@
 //! key range ([`Walk`]). The source returns the other rows of that range, a bounded number of bytes at a time ([`page`]). Memory is thus bounded on
 //! both sides, and the traffic is the difference plus 9 bytes for each equal row in a leaf that differs.
 //!
-//! In a large table, each side finds the rows of the leaves in its leaf index instead, if the index passes its check. The requester then asks for one
-//! group of leaves after another, so that each request reads a bounded part of the index. The messages are the same.
+//! In a large table, each side finds the rows of the leaves in its leaf index instead, if the index matches the leaves' hash sums. The requester then
+//! asks for one group of leaves after another, so that each request reads a bounded part of the index. Both methods use the same messages.
 //!
 //! Hashes are truncated from 16 to 8 bytes. Two rows whose short hashes collide (probability 2^-50 for each requested row) are treated as equal until
 //! one of them changes.
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 const PAGE_VISITS: usize = 50_000;
 /// The maximum number of rows that [`local_rows`] examines.
 const LOCAL_VISITS: usize = 200_000;
-/// Rows collected before their details are read.
+/// The number of keys that a scan collects before it reads their full rows.
 const DETAIL_BATCH: usize = 64;
 
 /// The fingerprint of a partition in every table that holds rows of it.
@@ -177,8 +177,8 @@ impl Walk {
         }
     }
 
-    /// A walk over the leaves in which `remote` may hold rows that `local` lacks, using the index if they are large enough to be in it. `None` if
-    /// there are no such leaves.
+    /// A walk over the leaves in which `remote` may hold rows that `local` lacks, or `None` if there are none. It uses the leaf index if those leaves
+    /// have enough rows to be indexed.
     pub fn plan(
         index: LeafIndex,
         table: TableId,
@@ -249,7 +249,7 @@ impl Walk {
         })
     }
 
-    /// Advances past a reply. Returns whether more remains, or `None` if the reply moves backwards, which a correct node's never does.
+    /// Advances past a reply. Returns whether more remains, or `None` if the reply moves backwards, which indicates a faulty source.
     pub fn advance(&mut self, reply: &SyncRowsReply) -> Option<bool> {
         // A page that ends before it is full shows that the source scans instead of using its index. Merge the groups, so that it scans only once.
         let bytes: usize = reply.rows.iter().map(|row| row.len()).sum();
@@ -392,7 +392,7 @@ pub fn page(view: &dyn View, request: &SyncRows) -> Result<SyncRowsReply, Tables
     Ok(reply)
 }
 
-/// The encoded row stored at `key`, with its detail.
+/// The encoded row stored at `key`, including the large fields that are stored separately (its *detail*).
 fn row_with_detail(view: &dyn View, table: TableId, key: &[u8]) -> Result<Option<Vec<u8>>, TablesError> {
     with_row!(table, R => {
         Ok(stored::load::<R>(view, key)?.map(|(row, _)| codec::encode(&row)))

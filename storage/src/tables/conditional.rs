@@ -23,7 +23,7 @@ use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, Releas
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use serde_bytes::ByteBuf;
 
-/// The state of a row on this replica.
+/// The state of a row on this replica. `direct` means that the row came from its writer, rather than from another replica.
 struct LocalRow {
     row: Option<CasRow>,
     row_stamp: RowStamp,
@@ -124,8 +124,8 @@ impl Tables {
         Ok(reply)
     }
 
-    /// Applies a companion row of an accept. An object row with a stamp other than the ballot is merged as a copy. Returns the sort key if
-    /// it is an object row.
+    /// Applies a companion row of an accept. An object row with a stamp other than the ballot is merged like a replicated row. Returns the sort key
+    /// if it is an object row.
     fn apply_companion(
         self,
         overlay: &mut Overlay<'_>,
@@ -135,8 +135,8 @@ impl Tables {
     ) -> Result<Option<Vec<u8>>, TablesError> {
         let object = (row.table == TableId::Object).then(|| codec::decode::<ObjectRow>(&row.bytes));
         let object = object.transpose().map_err(RowError::from)?;
-        let is_earlier = object.as_ref().is_some_and(|object| object.stamp != ballot);
-        let kind = if is_earlier { WriteKind::Merge } else { WriteKind::Accept };
+        let is_from_other_write = object.as_ref().is_some_and(|object| object.stamp != ballot);
+        let kind = if is_from_other_write { WriteKind::Merge } else { WriteKind::Accept };
         with_row!(row.table, R => self.apply_row::<R>(overlay, kind, &row.bytes, now_ms))?;
         Ok(object.map(|object| object.sort_key()))
     }
@@ -214,8 +214,8 @@ impl Tables {
     }
 }
 
-/// Returns the entry's row key if its promise is above the stored row. Such a promise can be deleted only after the row has been rewritten
-/// with a higher stamp.
+/// Returns the row key of a promise entry whose ballot is above the stored row's stamp. Such a promise can be deleted only after the row has been
+/// rewritten with a higher stamp.
 pub fn unsettled(
     tables: Tables,
     view: &dyn View,

@@ -16,10 +16,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// A digest takes at most about 6 MiB, and a group has 16 of 4 million blocks. Groups and hashes are part of [`SumReferences`].
+/// Bounds a digest to about 6 MiB. With 4 million blocks, a group holds about 16. Changing it breaks the [`SumReferences`] protocol.
 const GROUP_BITS: u32 = 18;
 const REFERENCE_PAGE: usize = 4096;
-/// Smaller, because an object's row may hold its data.
+/// Smaller than a page of references, because object rows may hold inline data.
 const OBJECT_PAGE: usize = 256;
 
 /// The sums of the unmatched groups.
@@ -149,13 +149,13 @@ impl Tables {
         };
         let Some(version) = row.live() else { return Ok(()) };
         let (owner, id) = (BlockOwner::of_version(&row, version), version.blocks_id());
-        let (_, own_key) = owner.row(id);
+        let (_, version_key) = owner.row(id);
         match version.detail.as_ref().map(|detail| &detail.data) {
             None | Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. }) => {}
-            // The current version of a versioned object is in two rows, and only its own row counts.
-            Some(_) if own_key != row.sort_key() => {
-                let own = self.row::<ObjectRow>(view, &row.partition_key(), &own_key).ok().flatten();
-                if own.as_ref().and_then(ObjectRow::live).is_none_or(|own| own.blocks_id() != id) {
+            // The current version of a versioned object is in both the object row and a version row. Count only the version row.
+            Some(_) if version_key != row.sort_key() => {
+                let version_row = self.row::<ObjectRow>(view, &row.partition_key(), &version_key).ok().flatten();
+                if version_row.as_ref().and_then(ObjectRow::live).is_none_or(|stored| stored.blocks_id() != id) {
                     sums.terms.push(unmatched_term(id));
                 }
             }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_difference_and_little_else_is_unmatched() {
+    fn all_differences_are_detected_with_few_false_positives() {
         let blocks: Vec<Hash> = (0..20_000u32).map(|n| Hash::of(&n.to_le_bytes())).collect();
         let mut digest = Digest::default();
         digest.add(blocks[10..].iter().map(|block| copy_term(block, Share::Whole)));

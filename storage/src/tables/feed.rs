@@ -29,10 +29,10 @@ fn timestamp_of(key: &[u8]) -> u64 {
 impl Tables {
     /// The watermarks of the feed with this partition key. They are zero if it has never been opened.
     pub fn feed_marks(&self, overlay: &Overlay<'_>, partition_key: &[u8]) -> Result<Watermarks, TablesError> {
-        self.marks_in(overlay, partition_key)
+        self.load_watermarks(overlay, partition_key)
     }
 
-    fn marks_in(
+    fn load_watermarks(
         self,
         source: &(impl Source + ?Sized),
         partition_key: &[u8],
@@ -64,7 +64,7 @@ impl Tables {
         sort_key: &[u8],
     ) -> Result<bool, TablesError> {
         let Some(timestamp) = FeedRow::date_in(sort_key) else { return Ok(false) };
-        Ok(timestamp <= self.marks_in(overlay, partition_key)?.dropped)
+        Ok(timestamp <= self.load_watermarks(overlay, partition_key)?.dropped)
     }
 
     /// The key range of the events with timestamps in `(after, until]`.
@@ -100,7 +100,7 @@ impl Tables {
     /// Reads a page of events. The caller must commit the watermarks in `read.raise` before it takes `view`.
     pub fn read_events(&self, view: &dyn View, read: &ReadEvents) -> Result<EventPage, TablesError> {
         let partition_key = read.shard.partition_key();
-        let marks = self.marks_in(view, &partition_key)?;
+        let marks = self.load_watermarks(view, &partition_key)?;
         let (mut events, mut end) = (Vec::new(), read.raise.fence);
         let (mut bytes, mut last, mut failed) = (0, 0, None);
         let range = self.time_range(&partition_key, read.after, end);
@@ -130,7 +130,7 @@ impl Tables {
 
     pub fn count_events(&self, view: &dyn View, query: &CountEvents) -> Result<EventCount, TablesError> {
         let partition_key = query.shard.partition_key();
-        let marks = self.marks_in(view, &partition_key)?;
+        let marks = self.load_watermarks(view, &partition_key)?;
         let range = self.time_range(&partition_key, query.after.max(marks.trimmed), query.until);
         let (mut count, mut next) = (0, None);
         view.scan(FEED, &range, Direction::Reverse, &mut |key, _| {
@@ -166,7 +166,7 @@ impl Tables {
     ) -> Result<Stamp, TablesError> {
         if *watched == Watched::Events {
             let partition_key = shard.partition_key();
-            let micros = self.newest_timestamp(view, &partition_key, self.marks_in(view, &partition_key)?)?;
+            let micros = self.newest_timestamp(view, &partition_key, self.load_watermarks(view, &partition_key)?)?;
             return Ok(Stamp { micros, writer: 0 });
         }
         let (space, key) = self.watched_key(shard, watched);

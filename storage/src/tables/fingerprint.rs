@@ -105,7 +105,7 @@ pub(crate) fn change(
     Ok(leaf.rows)
 }
 
-/// Takes a row that is removed out of its leaf. Returns the number of rows that the leaf had before.
+/// Subtracts a removed row's hash from its leaf. Returns the number of rows that the leaf had before.
 pub(crate) fn remove(
     overlay: &mut Overlay<'_>,
     table: TableId,

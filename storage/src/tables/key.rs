@@ -1,8 +1,7 @@
 //! The encoding of row keys: partition (2 bytes), length of the partition key (2 bytes), partition key, sort key.
 //!
-//! Each partition is thus one key range, synced and dropped as a unit. So is each partition key within it, ordered by sort key. A row's detail has
-//! the same key in its own keyspace, prefixed with the table number. A row's *detail* is its bulky part (inline data or a block list), which is
-//! stored in a separate keyspace.
+//! Each partition is thus one key range, synced and dropped as a unit. So is each partition key within it, ordered by sort key. A row's *detail* (its
+//! inline data or block list) is stored in a separate keyspace, under the row's key prefixed with the table number.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;

@@ -56,7 +56,7 @@ pub struct LeafIndex {
 }
 
 impl Tables {
-    /// The leaf index that writes through these tables maintain.
+    /// The leaf index, with this node's indexing threshold.
     pub fn leaf_index(&self) -> LeafIndex {
         LeafIndex::new(self.leaf_index_rows)
     }
@@ -189,7 +189,7 @@ impl LeafIndex {
         entries: &[Bytes],
     ) -> Result<(), TablesError> {
         for entry in entries {
-            match self.correct_value(&*overlay, table, entry)? {
+            match self.expected_value(&*overlay, table, entry)? {
                 Some(value) => overlay.put(SPACE, entry.clone(), value),
                 None => overlay.delete(SPACE, entry.clone()),
             }
@@ -198,7 +198,7 @@ impl LeafIndex {
     }
 
     /// The value that the entry with the key `entry` should have, or `None` if it should not exist.
-    fn correct_value(
+    fn expected_value(
         self,
         source: &(impl Source + ?Sized),
         table: TableId,
@@ -251,7 +251,7 @@ impl Rebuild {
         for key in keys {
             let entry =
                 if space == SPACE { key } else { Bytes::from(entry_key(self.table, self.partition, &key)) };
-            if view.get(SPACE, &entry)? != index.correct_value(view, self.table, &entry)? {
+            if view.get(SPACE, &entry)? != index.expected_value(view, self.table, &entry)? {
                 mismatches.push(entry);
             }
         }
@@ -289,7 +289,7 @@ fn key_mask(key: &[u8]) -> u128 {
     u128::from_le_bytes(std::array::from_fn(|at| hash.0[at]))
 }
 
-/// A malformed entry gets an arbitrary hash, so its leaf fails the check like any other wrong one.
+/// A malformed entry gets an arbitrary hash, so that its leaf fails the fingerprint check.
 fn parse(key: &Bytes, value: &Bytes) -> Entry {
     let key = key.slice(HEADER_LEN.min(key.len())..);
     let masked = value.first_chunk::<16>().map_or(0, |bytes| u128::from_le_bytes(*bytes));

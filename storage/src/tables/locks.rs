@@ -4,7 +4,7 @@
 //! the version's row as read from a quorum, and that row is stored first (`conditional`). Rows copied from other replicas are not checked: they
 //! acknowledge nothing to a client, and were checked where they were first written.
 //!
-//! A gateway alone may decide to lift a legal hold or bypass governance retention. It does so by writing the version without the lock before the
+//! Nodes trust a gateway to lift a legal hold or bypass governance retention. The gateway does so by writing the version without the lock before the
 //! write that deletes it.
 
 use super::TablesError;

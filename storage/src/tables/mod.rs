@@ -8,9 +8,9 @@
 //! - the stored row is the merge of all rows applied; a tombstone is a row like any other;
 //! - counters equal a recount of the live rows, fingerprints equal a recomputation over all rows;
 //! - in mode `Put`, a row older than the stored one is rejected, and the reply carries the newer stamp; the same applies to a row
-//!   below what was promised to a conditional write ([`promise`]).
+//!   whose stamp is below the Paxos promise of a conditional write ([`promise`]).
 //!
-//! It knows nothing of blocks on disk, of peers or of layouts: the partition comes from the key's hash.
+//! This module does not depend on blocks, peers or layouts: the partition comes from the key's hash.
 
 mod apply;
 pub mod compare;

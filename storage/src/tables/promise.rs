@@ -76,7 +76,7 @@ pub fn entries(
     Ok((found, next.map(Bytes::from)))
 }
 
-/// Deletes all promises. A planted bug uses this to simulate promises that are not durable.
+/// Deletes all promises. The simulator uses this to inject a bug in which promises are not durable.
 pub fn clear(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.for_each(Space::Promise, &KeyRange::all(), &mut |key, _| {

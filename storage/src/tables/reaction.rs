@@ -79,7 +79,7 @@ pub trait React: Row {
         Vec::new()
     }
 
-    /// Work to queue whenever this row arrives, even unchanged, so that a heartbeat renews the entry.
+    /// Work to queue whenever this row arrives, even unchanged, so that resending the row as a heartbeat updates the queue entry's timestamp.
     fn work_on_arrival(&self) -> Option<Work> {
         None
     }
@@ -94,12 +94,12 @@ pub trait React: Row {
         None
     }
 
-    /// The sort key of the row whose [`React::companion`] this one may be.
+    /// The inverse of [`React::companion`]: the sort key of the row from which this row may be derived.
     fn companion_source(&self) -> Option<Vec<u8>> {
         None
     }
 
-    /// Whether a plain write of this row would destroy a version that must be kept. `head` is stored at its key or at [`React::companion_source`].
+    /// Whether a plain write of this row would destroy a version that must be kept. `head` is the object's stored current row.
     fn displaces(&self, _head: &Self) -> bool {
         false
     }

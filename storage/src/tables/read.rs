@@ -95,7 +95,7 @@ impl Tables {
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.take(key, base.len(), Stored::parse(request.table, key, value)?);
+            page.add_row(key, base.len(), Stored::parse(request.table, key, value)?);
             Ok(Step::Next)
         })?;
         let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
@@ -131,13 +131,13 @@ struct Page {
     next: Option<Vec<u8>>,
     omitter: Option<Omitter>,
     /// The last object whose tombstone was omitted: the sort key prefix of its versions, and the tombstone.
-    deleted: Option<(Bytes, Bytes)>,
+    omitted_tombstone: Option<(Bytes, Bytes)>,
 }
 
 impl Page {
     fn new(table: TableId, limit: u32, omitter: Option<Omitter>) -> Self {
         let limit = limit.max(1) as usize;
-        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, omitter, deleted: None }
+        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, omitter, omitted_tombstone: None }
     }
 
     fn is_full(&self) -> bool {
@@ -147,21 +147,21 @@ impl Page {
     }
 
     /// Adds a row to the page, or omits it if it is a tombstone. Its sort key follows the first `base_len` bytes of `key`.
-    fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
+    fn add_row(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
         // Never omit the first row: it may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
             let row_sort_key = key.slice(base_len..);
             if self.table == TableId::Object
                 && sort_key::split(&row_sort_key).is_some_and(|(_, slot)| slot == OBJECT)
             {
-                self.deleted = Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
+                self.omitted_tombstone = Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
             }
             omitter.omit(row_sort_key, stored.hash);
             return;
         }
         // Include the object's omitted tombstone, because its stamp decides which versions have taken effect.
         if let Some((_, tombstone)) =
-            self.deleted.take().filter(|(object, _)| key[base_len..].starts_with(object))
+            self.omitted_tombstone.take().filter(|(object, _)| key[base_len..].starts_with(object))
         {
             self.push(&tombstone);
         }

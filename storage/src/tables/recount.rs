@@ -62,8 +62,8 @@ fn count<R: React>(
     let range = KeyRange::prefix(&partition.to_be_bytes());
     try_scan(view, Space::Table(R::TABLE), &range, Direction::Forward, |key, value| {
         let row: R = Stored::parse(R::TABLE, key, value)?.decode_short(key)?;
-        let sort_key = key::split(key).map_or(0, |(_, sort_key)| sort_key.len());
-        let counts = counted.entry(key[..key.len() - sort_key].to_vec()).or_default();
+        let sort_key_len = key::split(key).map_or(0, |(_, sort_key)| sort_key.len());
+        let counts = counted.entry(key[..key.len() - sort_key_len].to_vec()).or_default();
         *counts = *counts + row.counts();
         Ok(Step::Next)
     })

@@ -13,8 +13,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::schema::{FloorRow, Row, TableId};
 
 impl Tables {
-    /// Removes the row stored at `key` if it is a tombstone with this hash. True if the row is gone now, or was before.
-    /// In the same step the floor of its partition key is raised to its stamp ([`FloorRow`]).
+    /// Removes the row stored at `key` if it is a tombstone with this hash. Also raises the partition key's floor ([`FloorRow`]) to the tombstone's
+    /// stamp. Returns true if the row was removed or was already absent.
     pub fn collect(
         &self,
         overlay: &mut Overlay<'_>,

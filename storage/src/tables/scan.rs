@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// A page ends after this many rows or bytes in the reply. The gateway must write them back within `REPAIR_MAX_AGE`.
 const PAGE_ROWS: usize = 256;
 const PAGE_BYTES: usize = 512 << 10;
-/// It also ends after this many rows or bytes were examined.
+/// A page also ends after this many rows or bytes were examined.
 const MAX_VISITED_ROWS: usize = 20_000;
 const MAX_VISITED_BYTES: usize = 16 << 20;
 

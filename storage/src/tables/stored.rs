@@ -1,9 +1,8 @@
 //! The stored encoding of a row in format 1: 16 bytes of row hash, one byte of flags, then the encoded row without its detail. A row's *detail* is
 //! its bulky part (inline data or a block list), which is stored in a separate keyspace.
 //!
-//! The hash is kept so that a change of the row can be taken out of the fingerprint, and rows compared with
-//! another replica's, without reading the detail. It depends on the row's content alone, so replicas that
-//! hold equal rows hold equal hashes.
+//! The hash is stored so that anti-entropy can update its hash sums (fingerprints) and compare rows without reading the detail. The hash depends on
+//! the row's content alone, so replicas that hold equal rows hold equal hashes.
 
 use super::{Overlay, RowKey, TablesError};
 use crate::meta::{MetaError, Space, View};
@@ -16,7 +15,7 @@ const HASH_LEN: usize = 16;
 const HEADER_LEN: usize = HASH_LEN + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
-/// The row was written here, not copied from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
+/// The row came from its writer, not from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
 /// releases did not set it, so a failed precondition on their rows costs one extra write.
 const DIRECT: u8 = 4;
 
@@ -27,13 +26,13 @@ pub struct Stored {
     pub has_detail: bool,
     /// False for a tombstone.
     pub live: bool,
-    /// Known to have been written here, not copied.
+    /// Whether the row is known to have come from its writer, not from another replica.
     pub direct: bool,
     /// The encoded row without its detail.
     pub short: Bytes,
 }
 
-/// A row taken apart for storing.
+/// A row encoded for storage, with its detail split off.
 pub(crate) struct EncodedRow {
     pub(crate) value: Vec<u8>,
     pub(crate) hash: u128,
@@ -66,7 +65,7 @@ pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Encod
 }
 
 impl Stored {
-    /// Reads the head of a stored value.
+    /// Parses the header of a stored value.
     pub fn parse(table: TableId, key: &[u8], value: &Bytes) -> Result<Self, TablesError> {
         let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH_LEN>(), value.get(HASH_LEN)) else {
             return Err(TablesError::damaged(table, key, "it is shorter than its header"));

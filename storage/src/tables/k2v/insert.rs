@@ -15,8 +15,7 @@ pub(crate) type NextDot<'a> = dyn FnMut(&dyn Fn(WriterId) -> u64) -> Option<(Wri
 pub type Inserted = Result<Vec<u8>, K2vRefusal>;
 
 impl Tables {
-    /// Applies writes in order, each with a dot of its own. Those that are refused change nothing. After an error the
-    /// overlay is as it was.
+    /// Applies writes in order, each with a dot of its own. A refused write changes nothing. After an error, the overlay is unchanged.
     pub(crate) fn insert_k2v(
         self,
         overlay: &mut Overlay<'_>,

@@ -1,6 +1,6 @@
 //! The key encodings of the K2V change log and partition key index in [`Space::K2v`]. The first byte selects the kind of entry:
 //! - 0: an item's row key → the position of its last change, in this node's log (`log`);
-//! - 1: partition key (as a row key prefix), position → sort key: the log of one partition key, each item once, at its last change;
+//! - 1: partition key (as a row key prefix), position → sort key: a partition key's change log, which holds only the last change of each item;
 //! - 2: bucket, partition key → nothing: the partition keys that hold an item with a value, in order;
 //! - 3: partition key (as a row key prefix) → the highest position of a tombstone that was collected.
 
@@ -33,7 +33,7 @@ pub(crate) fn totals_base(partition: u16, bucket: &BucketId) -> Vec<u8> {
     [&partition.to_be_bytes(), &TOTALS, &bucket.0[..]].concat()
 }
 
-/// Maps the key prefix of item rows to that of their bucket's totals. `None` if `base` is already that of totals, or is not a K2V prefix.
+/// Maps the key prefix of item rows to the counter key of their bucket's totals. `None` if `base` is itself a totals key, or not a K2V prefix.
 pub(super) fn totals_of(base: &[u8]) -> Option<Vec<u8>> {
     let (partition, rest) = base.split_first_chunk::<2>()?;
     let bucket = rest.get(2..2 + BucketId::LEN).filter(|_| rest[..2] != TOTALS)?;

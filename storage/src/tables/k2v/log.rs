@@ -31,7 +31,7 @@ fn position(value: &[u8]) -> Result<u64, TablesError> {
     })
 }
 
-fn base_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_at_sort_key(key: &[u8]) -> Option<(&[u8], &[u8])> {
     let (_, sort_key) = key::split(key)?;
     key.split_at_checked(key.len() - sort_key.len())
 }
@@ -46,7 +46,7 @@ pub(crate) fn assign_positions(
     for key in overlay.take_items() {
         // A later job in the batch may have removed the row.
         let Some(stored) = overlay.get(Space::Table(TableId::K2vItem), &key)? else { continue };
-        let Some((base, sort_key)) = base_of(&key) else { continue };
+        let Some((base, sort_key)) = split_at_sort_key(&key) else { continue };
         let position_key = entry(POSITION, &[&key]);
         if let Some(old) = overlay.get(Space::K2v, &position_key)? {
             overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
@@ -62,7 +62,7 @@ pub(crate) fn assign_positions(
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
 pub(crate) fn remove_collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     let position_key = entry(POSITION, &[key]);
-    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, base_of(key)) else {
+    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, split_at_sort_key(key)) else {
         return Ok(());
     };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));

@@ -1,7 +1,7 @@
 //! K2V reads and writes, and the auxiliary state that is written in the same batch as the items' rows.
 //!
-//! As for objects, counters are stored under the rows' key prefix (their *base*). Totals per bucket and partition are stored under a prefix that no
-//! row uses (`totals_base`).
+//! Like object counters, item counters are stored under the rows' key prefix (their *base*). Totals per bucket and partition are stored under a
+//! prefix that no row uses (`totals_base`).
 
 mod insert;
 mod keys;

@@ -241,7 +241,7 @@ struct RangePage<'a> {
     limit: usize,
     visits_left: usize,
     bytes: usize,
-    /// Entries that are whole rows.
+    /// The number of entries that carry a full row rather than its hash.
     rows: usize,
     entries: Vec<K2vEntry>,
     next: Option<Vec<u8>>,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The time between checkpoints.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout for a disk to report where its blocks end, and for puts in flight to finish. On expiry, the checkpoint does not advance.
+/// The timeout for a disk to report its append position, and for puts in flight to finish. On expiry, the checkpoint does not advance.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of records that are replayed concurrently.
 const PARALLEL: usize = 64;

@@ -50,7 +50,7 @@ pub struct Compaction {
     in_progress: Mutex<Option<SegmentProgress>>,
 }
 
-/// Requests a round over every segment with dead bytes, however few.
+/// Requests a full pass over every segment with dead bytes, however few.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.request_round(NAME).await
 }
@@ -238,7 +238,7 @@ async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(
     wait_for_puts(node).await
 }
 
-/// Moves blocks to the end of their disk's packed blocks; returns the bytes copied.
+/// Rewrites blocks to the open segment of their disk, and returns the bytes copied.
 async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Result<u64, WorkerError> {
     let mut moves = stream::iter(live)
         .map(async |(block, from)| relocate(background, block, &from, from.disk).await)
