@@ -35,7 +35,7 @@ pub struct Write {
     /// The key's state after this write.
     pub state: State,
     pub start: Duration,
-    /// When it ended; `None`: it may still take effect at any time.
+    /// The end time, or `None` if the write may still take effect.
     pub end: Option<Duration>,
     pub outcome: Outcome,
 }
@@ -91,7 +91,7 @@ impl History {
         Pending { key: key.to_owned(), index: history.writes.len() - 1 }
     }
 
-    /// Records how a write ended. An unknown one stays open: it may take effect later.
+    /// Records how a write ended. A write with an unknown outcome gets no end time, because it may take effect later.
     pub fn end(&self, pending: Pending, outcome: Outcome, now: Duration) {
         if let Some(write) =
             self.keys.lock().get_mut(&pending.key).and_then(|key| key.writes.get_mut(pending.index))

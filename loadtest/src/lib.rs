@@ -8,7 +8,7 @@
 //! - `cluster load` ← `bench`
 //! - `cluster workload` ← `testbed` ← `faults` ← `crash scenario chaos race`
 //! - `faults peer` ← `wan feed`
-//! - `bench testbed peer` ← `beside`
+//! - `bench testbed peer` ← `beside` (benchmarks against other stores)
 //! - `bench wan` ← `coding`
 //! - `client history check workload` ← `sim`
 

@@ -37,7 +37,7 @@ pub(crate) struct Schedule<'a> {
     pub(crate) bed: &'a mut Testbed,
     /// The names of the faults so far, in order.
     pub(crate) injected: Vec<&'static str>,
-    /// Data was destroyed, so no more is destroyed before [`Self::recover`].
+    /// Whether a disk or node was destroyed. If so, destructive faults are suspended until [`Self::recover`] restores redundancy.
     pub(crate) is_degraded: bool,
     preset: Preset,
     random: SmallRng,

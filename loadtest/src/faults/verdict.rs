@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 
-/// Reports the result of one test. `claim` is what a pass has shown.
+/// Reports the result of one test. `claim` describes the tested property, and is printed on success.
 pub(crate) fn of_test(name: &str, seed: u64, result: Result<()>, claim: &str) -> Result<()> {
     if let Err(error) = result {
         println!("FAIL (seed {seed}): {error:#}");

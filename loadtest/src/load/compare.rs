@@ -96,8 +96,8 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
             Ok(Subject { name: name.to_owned(), target })
         })
         .collect::<Result<Vec<_>>>()?;
-    let chart = LatencyOptions { calls: args.calls, large: false, only: &args.only, pause: Duration::ZERO };
-    let operations = measure(env, &subjects, &chart).await?;
+    let options = LatencyOptions { calls: args.calls, large: false, only: &args.only, pause: Duration::ZERO };
+    let operations = measure(env, &subjects, &options).await?;
     println!("\n{}", calls_table(&operations));
     let mut runs = Vec::new();
     let scale = Scale { objects: 500, keys: 1000, volumes: 1 };
@@ -138,8 +138,8 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
 }
 
 fn calls_table(operations: &[Operation]) -> Table {
-    let heads = ["ms", "mean A", "mean B", "B/A", "p99 A", "p99 B", "B/A", "errors A", "errors B"];
-    let mut table = Table::new(heads.map(str::to_owned));
+    let headers = ["ms", "mean A", "mean B", "B/A", "p99 A", "p99 B", "B/A", "errors A", "errors B"];
+    let mut table = Table::new(headers.map(str::to_owned));
     for operation in operations {
         let (Some(a), Some(b)) = (operation.stores.get("A"), operation.stores.get("B")) else { continue };
         let mut row = vec![operation.name.clone()];
@@ -160,8 +160,8 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 fn rounds_table(runs: &[Run]) -> Table {
     let mut table = Table::new(["mixed load, median of rounds", "A", "B", "B/A"].map(str::to_owned));
     let mut row = |name: &str, value: &dyn Fn(&Run) -> f64| {
-        let of = |store: &str| median(runs.iter().filter(|run| run.store == store).map(value).collect());
-        let (a, b) = (of("A"), of("B"));
+        let median_of = |store: &str| median(runs.iter().filter(|run| run.store == store).map(value).collect());
+        let (a, b) = (median_of("A"), median_of("B"));
         table.row(vec![name.to_owned(), format!("{a:.2}"), format!("{b:.2}"), ratio(a, b)]);
     };
     row("requests/s", &|run| run.ops_per_second);

@@ -61,14 +61,14 @@ struct Shared {
 
 /// Preloads the workload's data.
 pub async fn fill(target: &Target, work: &WorkloadGenerator) -> Result<()> {
-    let needed = Arc::new(work.preload_ops());
+    let preload_ops = Arc::new(work.preload_ops());
     let next = Arc::new(AtomicU64::new(0));
     let largest = work.objects().iter().map(|(_, size)| *size).max().unwrap_or(0);
     let workers = (MAX_PRELOAD_BYTES / largest.max(1)).clamp(1, PRELOAD_CONCURRENCY);
     let workers = (0..workers).map(|_| {
-        let (target, needed, next) = (target.clone(), Arc::clone(&needed), Arc::clone(&next));
+        let (target, preload_ops, next) = (target.clone(), Arc::clone(&preload_ops), Arc::clone(&next));
         async move {
-            while let Some(put) = needed.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
+            while let Some(put) = preload_ops.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
                 match put.run(&target).await {
                     Err(error) if is_retryable(&error) => put.run(&target).await?,
                     result => result?,
@@ -143,7 +143,7 @@ async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<Stri
         }
         tokio::time::sleep(due.saturating_sub(now)).await;
         let op = work.next(&mut client);
-        let (result, retried) = attempt(target, &op).await;
+        let (result, retried) = run_with_retry(target, &op).await;
         let took = env.now().saturating_sub(*begun).saturating_sub(due);
         if due >= plan.warm_up {
             if let Err(error) = &result {
@@ -161,8 +161,8 @@ async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<Stri
     }
 }
 
-/// Sends a request, and retries it once at the next endpoint after a transient error.
-async fn attempt(target: &Target, op: &Op) -> (Result<Done, Error>, bool) {
+/// Sends a request, and retries it once at the next endpoint after a transient error. Also returns whether it was retried.
+async fn run_with_retry(target: &Target, op: &Op) -> (Result<Done, Error>, bool) {
     match op.run(&target.preferring(0)).await {
         Err(error) if is_retryable(&error) => (op.run(&target.preferring(1)).await, true),
         result => (result, false),

@@ -31,7 +31,7 @@ const VALUE_SIZE: usize = 256;
 /// The histogram's upper bound, in microseconds.
 const MAX_LATENCY_US: u64 = 600_000_000;
 
-/// An operation of the chart.
+/// An operation to measure. Numbers are object sizes in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     ListBuckets,
@@ -58,7 +58,7 @@ impl Kind {
 }
 
 /// The operations: name, kind, percentage of the requested calls, and the design's budget in round trips (without transfer time).
-const CHART: [(&str, Kind, u64, f64); 21] = [
+const OPERATIONS: [(&str, Kind, u64, f64); 21] = [
     ("ListBuckets", Kind::ListBuckets, 100, 1.0),
     ("ListObjects", Kind::ListObjects, 100, 1.0),
     ("PutObject", Kind::Put(INLINE_SIZE), 100, 1.0),
@@ -82,7 +82,7 @@ const CHART: [(&str, Kind, u64, f64); 21] = [
     ("first byte, 10 MiB", Kind::FirstByte(10 << 20), 10, 1.0),
 ];
 /// Optional, because large objects take long on slow links.
-const LARGE: (&str, Kind, u64, f64) = ("first byte, 100 MiB", Kind::FirstByte(100 << 20), 5, 1.0);
+const LARGE_OBJECT_OPERATION: (&str, Kind, u64, f64) = ("first byte, 100 MiB", Kind::FirstByte(100 << 20), 5, 1.0);
 
 /// A store under test.
 pub struct Subject {
@@ -217,11 +217,11 @@ impl OperationRunner<'_> {
 }
 
 /// Measures the latency of each selected operation on each store.
-pub async fn measure(env: &Env, subjects: &[Subject], chart: &LatencyOptions<'_>) -> Result<Vec<Operation>> {
-    let LatencyOptions { calls, large, only, pause } = *chart;
+pub async fn measure(env: &Env, subjects: &[Subject], options: &LatencyOptions<'_>) -> Result<Vec<Operation>> {
+    let LatencyOptions { calls, large, only, pause } = *options;
     let mut operations = Vec::new();
     let base = format!("latency-{:x}/", env.random_u64());
-    for (number, (name, kind, percent, budget)) in CHART.iter().chain(large.then_some(&LARGE)).enumerate() {
+    for (number, (name, kind, percent, budget)) in OPERATIONS.iter().chain(large.then_some(&LARGE_OBJECT_OPERATION)).enumerate() {
         if !only.is_empty() && !only.iter().any(|text| name.contains(text.as_str())) {
             continue;
         }
@@ -240,20 +240,20 @@ pub async fn measure(env: &Env, subjects: &[Subject], chart: &LatencyOptions<'_>
             })
             .collect();
         let count = (calls * percent / 100).max(1);
-        let warm = WARM_UP_CALLS.min(count);
+        let warm_up_calls = WARM_UP_CALLS.min(count);
         for (runner, subject) in runners.iter().zip(&subjects) {
             runner
-                .prepare(warm + count)
+                .prepare(warm_up_calls + count)
                 .await
                 .with_context(|| format!("{}: preparing {name}", subject.name))?;
         }
         tokio::time::sleep(SETTLE_TIME).await;
         let mut tallies = subjects.iter().map(|_| Tally::new()).collect::<Result<Vec<_>>>()?;
-        for index in 0..warm + count {
+        for index in 0..warm_up_calls + count {
             for (runner, tally) in runners.iter().zip(&mut tallies) {
                 tokio::time::sleep(pause).await;
                 let result = runner.call(index).await;
-                if index >= warm {
+                if index >= warm_up_calls {
                     tally.record(result);
                 }
             }

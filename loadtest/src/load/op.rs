@@ -6,7 +6,7 @@ use crate::client::{Content, Effect, Error, K2v, Payload};
 use hayloft_common::env::Env;
 use std::time::Duration;
 
-/// Items that one listing of a partition gives.
+/// The page size when listing a K2V partition.
 const PAGE: u32 = 100;
 /// The delay between starting a poll and the write that wakes it. It lets the poll reach all nodes first.
 const POLL_SETUP_DELAY: Duration = Duration::from_millis(700);
@@ -61,7 +61,7 @@ pub enum Op {
         key: String,
         lease: Lease,
     },
-    /// An item of K2V is written.
+    /// Writes a K2V item.
     ItemPut {
         partition: String,
         sort: String,

@@ -37,11 +37,11 @@ fn histogram<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Result<Histog
     Ok(histogram)
 }
 
-fn ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
+fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1000.0
 }
 
-/// What happened in each second, by when requests were due.
+/// Per-second statistics. Each request counts in the second in which it was scheduled.
 pub fn seconds_of(samples: &[Sample], measured: Duration) -> Result<Vec<Second>> {
     let count = measured.as_secs_f64().ceil() as usize;
     let mut buckets: Vec<Vec<&Sample>> = vec![Vec::new(); count];
@@ -57,8 +57,8 @@ pub fn seconds_of(samples: &[Sample], measured: Duration) -> Result<Vec<Second>>
             bytes: bucket.iter().map(|sample| sample.bytes).sum(),
             retried: bucket.iter().filter(|sample| sample.retried && !sample.failed).count() as u64,
             failed: bucket.iter().filter(|sample| sample.failed).count() as u64,
-            p50_ms: ms(&histogram, 0.5),
-            p99_ms: ms(&histogram, 0.99),
+            p50_ms: quantile_ms(&histogram, 0.5),
+            p99_ms: quantile_ms(&histogram, 0.99),
             max_ms: histogram.max() as f64 / 1000.0,
         })
     };
@@ -111,7 +111,7 @@ pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Resul
         samples.len()
     )];
     let before = histogram(within(0.0, first.at_s))?;
-    let normal = ms(&before, 0.99);
+    let normal = quantile_ms(&before, 0.99);
     lines.push(format!("p99 before the first event: {normal:.1} ms ({} requests)", before.len()));
     let ends = marks.iter().skip(1).map(|mark| mark.at_s).chain([measured.as_secs_f64()]);
     let seconds = seconds_of(samples, measured)?;
@@ -125,16 +125,16 @@ pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Resul
         }
         let during = histogram(within(mark.at_s, mark.at_s + RECOVERY_SECS))?;
         let after = histogram(within(mark.at_s + RECOVERY_SECS, end))?;
-        let p99 = ms(&after, 0.99);
+        let p99 = quantile_ms(&after, 0.99);
         let good = !after.is_empty() && p99 <= MAX_LATENCY_FACTOR * normal;
         passed &= good;
-        let recovered = recovery(&seconds, mark.at_s, end, MAX_LATENCY_FACTOR * normal);
+        let recovered = recovery_seconds(&seconds, mark.at_s, end, MAX_LATENCY_FACTOR * normal);
         lines.push(format!(
             "{}: {} at {:.0} s: p99 {:.1} ms in the first {RECOVERY_SECS} s (max {:.1}), {p99:.1} ms after it; {}",
             verdict(good),
             mark.text,
             mark.at_s,
-            ms(&during, 0.99),
+            quantile_ms(&during, 0.99),
             during.max() as f64 / 1000.0,
             recovered.map_or_else(|| "not back to normal".into(), |s| format!("back to normal after {s} s")),
         ));
@@ -143,7 +143,7 @@ pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Resul
 }
 
 /// Seconds from an event until three seconds in a row are normal.
-fn recovery(seconds: &[Second], from: f64, to: f64, normal: f64) -> Option<usize> {
+fn recovery_seconds(seconds: &[Second], from: f64, to: f64, normal: f64) -> Option<usize> {
     let (from, to) = (from.floor() as usize, (to.floor() as usize).min(seconds.len()));
     let is_normal = |second: &Second| second.failed == 0 && second.ops > 0 && second.p99_ms <= normal;
     (from..to.saturating_sub(2)).find(|at| seconds[*at..at + 3].iter().all(is_normal)).map(|at| at - from)
@@ -164,10 +164,10 @@ mod tests {
         }
     }
 
-    /// Samples of 100 requests per second for 30 s. They take 100 ms, except for a period of `seconds` from `slow` ms on, when they take
+    /// Samples of 100 requests per second for 30 s. They take 100 ms, except for a period of `seconds` from `slow_start_ms` ms on, when they take
     /// 900 ms.
-    fn load(slow: u64, seconds: u64) -> Vec<Sample> {
-        let took = |at: u64| if (slow..slow + seconds * 1000).contains(&at) { 900 } else { 100 };
+    fn load(slow_start_ms: u64, seconds: u64) -> Vec<Sample> {
+        let took = |at: u64| if (slow_start_ms..slow_start_ms + seconds * 1000).contains(&at) { 900 } else { 100 };
         (0..3000).map(|number| sample(number * 10, took(number * 10))).collect()
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long idle traffic is measured as a baseline.
-const IDLE: Duration = Duration::from_secs(4);
+const BASELINE_PERIOD: Duration = Duration::from_secs(4);
 /// The copies, out of three, that are outside the gateway's site.
 const REMOTE_COPIES: u64 = 2;
 
@@ -53,7 +53,7 @@ pub async fn measure_traffic(
 ) -> Result<Vec<OperationTraffic>> {
     let mut results = Vec::new();
     let (before, began) = (sent(), env.now());
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(BASELINE_PERIOD).await;
     let idle = (sent() - before) as f64 / env.now().saturating_sub(began).as_secs_f64();
     println!("{idle:.0} bytes per second of idle traffic are subtracted below");
     for subject in subjects {

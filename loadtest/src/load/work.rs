@@ -8,12 +8,12 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt as _};
 
 /// The chunk size of a virtual disk in the `volumes` workload, and the pack size in `backup`.
-const CHUNK: u64 = 4 << 20;
+const CHUNK_SIZE: u64 = 4 << 20;
 /// Bytes that a virtual machine reads or writes at a time.
 const SECTOR: u64 = 4 << 10;
 /// Chunks of each volume.
-const CHUNKS: u32 = 4;
-/// A volume client's requests between two lock renewals, and between two merges of written sectors into a chunk.
+const CHUNKS_PER_VOLUME: u32 = 4;
+/// How often a volume client renews its lock, and merges written sectors into a chunk. One step is one request.
 const STEPS_PER_RENEWAL: u64 = 64;
 const STEPS_PER_MERGE: u64 = 1024;
 /// Lock renewals after which the holder dies and the standby takes over.
@@ -146,15 +146,15 @@ impl WorkloadGenerator {
                 (0..self.scale.objects).map(|number| (self.object(number), size_of(number))).collect()
             }
             Kind::Backup => {
-                (0..16).map(|pack| (format!("{prefix}data/{pack:02}/old-{pack}"), CHUNK)).collect()
+                (0..16).map(|pack| (format!("{prefix}data/{pack:02}/old-{pack}"), CHUNK_SIZE)).collect()
             }
             Kind::Listing => (0..self.scale.keys)
                 .map(|key| (format!("{prefix}list/{:03}/{key:07}", key / 1000), 16))
                 .collect(),
             Kind::Large => (0..2).map(|number| (format!("{prefix}large/{number}"), 64 << 20)).collect(),
             Kind::Volumes => (0..self.scale.volumes)
-                .flat_map(|volume| (0..CHUNKS).map(move |chunk| (volume, chunk)))
-                .map(|(volume, chunk)| (self.chunk(volume, chunk), CHUNK))
+                .flat_map(|volume| (0..CHUNKS_PER_VOLUME).map(move |chunk| (volume, chunk)))
+                .map(|(volume, chunk)| (self.chunk(volume, chunk), CHUNK_SIZE))
                 .collect(),
             Kind::K2v => Vec::new(),
             Kind::Mail => old_mail()
@@ -255,14 +255,14 @@ impl WorkloadGenerator {
         let round = step / 12;
         match step % 12 {
             pack @ 0..8 => {
-                Op::Put { key: format!("{prefix}data/{pack:02}/{client_id}-{round}-{pack}"), size: CHUNK }
+                Op::Put { key: format!("{prefix}data/{pack:02}/{client_id}-{round}-{pack}"), size: CHUNK_SIZE }
             }
             8 => Op::Put { key: format!("{prefix}index/{client_id}-{round}"), size: 100 << 10 },
             9 => Op::Put { key: format!("{prefix}snapshots/{client_id}-{round}"), size: 1 << 10 },
             10 => Op::List { prefix: format!("{prefix}data/"), delimiter: false },
             _ => {
                 let pack = random.random_range(0..16);
-                let from = random.random_range(0..CHUNK - (512 << 10));
+                let from = random.random_range(0..CHUNK_SIZE - (512 << 10));
                 Op::GetRange { key: format!("{prefix}data/{pack:02}/old-{pack}"), from, len: 512 << 10 }
             }
         }
@@ -294,10 +294,10 @@ impl WorkloadGenerator {
             return Op::Lock { key, lease: Lease { holder: format!("machine-{machine}-{term}") } };
         }
         if step % STEPS_PER_MERGE == STEPS_PER_MERGE - 1 {
-            return Op::MergeChunk { key: self.chunk(volume, random.random_range(0..CHUNKS)), size: CHUNK };
+            return Op::MergeChunk { key: self.chunk(volume, random.random_range(0..CHUNKS_PER_VOLUME)), size: CHUNK_SIZE };
         }
-        let chunk = self.chunk(volume, random.random_range(0..CHUNKS));
-        let from = random.random_range(0..CHUNK / SECTOR) * SECTOR;
+        let chunk = self.chunk(volume, random.random_range(0..CHUNKS_PER_VOLUME));
+        let from = random.random_range(0..CHUNK_SIZE / SECTOR) * SECTOR;
         if random.random_bool(0.5) {
             Op::GetRange { key: chunk, from, len: SECTOR }
         } else {

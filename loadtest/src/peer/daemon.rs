@@ -16,7 +16,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Daemon {
     /// Such as `gateway dc1a`.
     pub(crate) name: String,
-    /// The number of its host, where there are several.
+    /// The index of the host that runs the daemon.
     pub(crate) host: usize,
     /// The command prefix that runs a program on that host.
     command_prefix: Vec<String>,

@@ -26,7 +26,7 @@ pub(crate) struct Garage<'a> {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) zone: String,
-    /// The number of its host, and that host's command prefix.
+    /// The index of the node's host, and that host's command prefix.
     pub(crate) host: (usize, Vec<String>),
     pub(crate) rpc: String,
     pub(crate) s3: String,

@@ -42,9 +42,9 @@ fn arguments(number: usize, ports: &[u16]) -> String {
 async fn disable_extra_services(program: &Path) -> Result<Vec<String>> {
     let help = Command::new(program).args(["help", "server"]).output().await;
     let help = help.with_context(|| format!("cannot start {}", program.display()))?;
-    let known = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
+    let help_text = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
     let others = ["iceberg", "lance"].map(|service| format!("-s3.port.{service}"));
-    Ok(others.into_iter().filter(|flag| known.contains(flag)).map(|flag| format!("{flag}=0")).collect())
+    Ok(others.into_iter().filter(|flag| help_text.contains(flag)).map(|flag| format!("{flag}=0")).collect())
 }
 
 /// Starts a cluster in `dir` with replication factor `copies`, and waits until a client can use it.

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// On a hot key, longer than this without an increment is a livelock.
-const LIVELOCK: Duration = Duration::from_secs(10);
+/// The hot-key test reports a livelock if no increment succeeds for this long.
+const LIVELOCK_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The content of the object.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ impl State {
         Ok(state)
     }
 
-    fn of(&self, client: u32) -> u64 {
+    fn increments_of(&self, client: u32) -> u64 {
         self.by.get(&client).copied().unwrap_or(0)
     }
 
@@ -90,7 +90,7 @@ impl HotKeyResult {
     /// Fails on a livelock.
     pub(super) fn check_progress(&self) -> Result<()> {
         ensure!(
-            self.total() > 0 && self.longest_gap < LIVELOCK,
+            self.total() > 0 && self.longest_gap < LIVELOCK_THRESHOLD,
             "livelock: no increment for {:?}",
             self.longest_gap
         );
@@ -129,7 +129,7 @@ impl Client {
                 continue;
             };
             let mut state = State::parse(&body)?;
-            let is_done = state.of(self.number) >= sequence;
+            let is_done = state.increments_of(self.number) >= sequence;
             ensure!(
                 !is_done || is_in_doubt,
                 "client {}: found an increment that it never attempted",
@@ -253,7 +253,7 @@ mod tests {
     fn a_counter_that_does_not_add_up_is_noticed() {
         let good = State { counter: 3, by: BTreeMap::from([(1, 1), (2, 2)]), write: 7 };
         let read = State::parse(&good.bytes().unwrap()).unwrap();
-        assert_eq!((read.of(2), read.of(3)), (2, 0));
+        assert_eq!((read.increments_of(2), read.increments_of(3)), (2, 0));
         let bad = State { counter: 4, ..good };
         assert!(State::parse(&bad.bytes().unwrap()).is_err());
         assert!(State::parse(b"client 3").is_err());
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!((fine.spread(), fine.per_second(), fine.mean_attempts()), ((1, 2, 3), 3.0, 2.0));
         assert!(fine.check_progress().is_ok());
         assert!(
-            hot(&[1], LIVELOCK).check_progress().is_err()
+            hot(&[1], LIVELOCK_THRESHOLD).check_progress().is_err()
                 && hot(&[0, 0], Duration::ZERO).check_progress().is_err()
         );
     }

@@ -25,8 +25,8 @@ fn name_of(client: u32) -> String {
 }
 
 /// The client whose name the object contains.
-async fn winner(shared: &Shared, key: &str, first: u32) -> Result<u32> {
-    let text = String::from_utf8_lossy(&shared.read(key, first).await?).into_owned();
+async fn winner(shared: &Shared, key: &str, first_gateway: u32) -> Result<u32> {
+    let text = String::from_utf8_lossy(&shared.read(key, first_gateway).await?).into_owned();
     let client = text.strip_prefix("client ").and_then(|n| n.parse().ok());
     client.with_context(|| format!("{key} holds {text:?}, which no client wrote"))
 }
@@ -64,7 +64,7 @@ async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> 
 pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Created> {
     let next = Arc::new(AtomicU32::new(0));
     let (rounds, clients) = (args.rounds, args.clients);
-    let lanes = (0..args.lanes.max(1)).map(|_| {
+    let workers = (0..args.lanes.max(1)).map(|_| {
         let (shared, prefix, next) = (shared.clone(), prefix.to_owned(), next.clone());
         async move {
             let mut results = Vec::new();
@@ -82,8 +82,8 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         }
     });
     let mut created = Created::default();
-    for lane in run_concurrently(&shared.env, "rounds", lanes.collect::<Vec<_>>()).await {
-        for (round, winner, acked) in lane.context("a lane panicked")?? {
+    for worker in run_concurrently(&shared.env, "rounds", workers.collect::<Vec<_>>()).await {
+        for (round, winner, acked) in worker.context("a lane panicked")?? {
             created.winners.insert(round, winner);
             created.acked += usize::from(acked);
         }

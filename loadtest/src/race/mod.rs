@@ -1,6 +1,6 @@
 //! Conditional writes on a cluster of real processes: many clients race for one object through all gateways.
 //!
-//! There are three parts. *Create*: in each round, all clients create the same object (`If-None-Match: *`) with their own name in it, and one must
+//! There are three phases. *Create*: in each round, all clients create the same object (`If-None-Match: *`) with their own name in it, and one must
 //! win. *Counter*: clients increment a number by compare-and-swap (`If-Match`), which must end at the number of acknowledged increments. Both run
 //! while zones are cut off, gateways killed and storage nodes restarted. *Hot key*: the throughput and fairness of increments, without faults.
 //!
@@ -38,12 +38,12 @@ pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
     };
     let TestbedArgs { programs, dir, .. } = &args.testbed;
     let mut bed = Testbed::start(env, programs, dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
-    let result = all(&mut bed, args, seed).await;
+    let result = run_phases(&mut bed, args, seed).await;
     let result = bed.finish_with(result).await;
     verdict::of_test("race", seed, result, "one winner in each round, every increment counted")
 }
 
-async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
+async fn run_phases(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
     let (ctx, prefix) = bed.workload_context("race");
     let (responses, first_errors) = Default::default();
     let shared = Shared { env: ctx.env, s3: ctx.s3.with_timeout(REQUEST_TIMEOUT), responses, first_errors };
@@ -59,8 +59,8 @@ async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
         tokio::join!(work, faults.run(|| is_over.load(Ordering::Relaxed)));
     let injected = faults.counts();
     let healed = heal(bed).await;
-    println!("faults: {}", list(&injected));
-    println!("answers: {}", list(&*shared.responses.lock()));
+    println!("faults: {}", format_counts(&injected));
+    println!("answers: {}", format_counts(&*shared.responses.lock()));
     if let Err(error) = &fault_result {
         println!("fault injection failed: {error:#}");
     }
@@ -71,7 +71,7 @@ async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
     create::verify(&shared, &prefix, &created).await?;
     shared.responses.lock().clear();
     let hot = counter::hot(&shared, &prefix, args).await?;
-    println!("answers on the hot key: {}", list(&*shared.responses.lock()));
+    println!("answers on the hot key: {}", format_counts(&*shared.responses.lock()));
     for (kind, text) in &*shared.first_errors.lock() {
         println!("first {kind}: {text}");
     }
@@ -79,7 +79,7 @@ async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
     hot.check_progress()
 }
 
-fn list<N: std::fmt::Display, C: std::fmt::Display>(counts: &BTreeMap<N, C>) -> String {
+fn format_counts<N: std::fmt::Display, C: std::fmt::Display>(counts: &BTreeMap<N, C>) -> String {
     counts.iter().map(|(name, count)| format!("{name}: {count}")).collect::<Vec<_>>().join(", ")
 }
 

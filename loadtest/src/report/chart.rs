@@ -23,17 +23,17 @@ pub fn short(value: f64) -> String {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
 }
 
-/// A round step that divides `top` into at most `parts` parts.
-fn step(top: f64, parts: f64) -> f64 {
-    let rough = (top / parts).max(1e-9);
+/// A round step that divides `axis_max` into at most `parts` parts.
+fn step(axis_max: f64, parts: f64) -> f64 {
+    let rough = (axis_max / parts).max(1e-9);
     let power = 10f64.powf(rough.log10().floor());
     let factor = [1.0, 2.0, 2.5, 5.0, 10.0].into_iter().find(|factor| factor * power >= rough * 0.999);
     factor.unwrap_or(10.0) * power
 }
 
-fn ticks(top: f64, parts: f64) -> Vec<f64> {
-    let step = step(top, parts);
-    let count = (top * 1.0001 / step) as u32;
+fn ticks(axis_max: f64, parts: f64) -> Vec<f64> {
+    let step = step(axis_max, parts);
+    let count = (axis_max * 1.0001 / step) as u32;
     (0..=count).map(|number| f64::from(number) * step).collect()
 }
 
@@ -55,16 +55,16 @@ pub struct Group {
     pub bars: Vec<Bar>,
 }
 
-/// Horizontal bars in groups, clipped at `top`. `guides` are labelled reference lines.
-pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) -> String {
+/// Horizontal bars in groups, clipped at `axis_max`. `guides` are labelled reference lines.
+pub fn bars(groups: &[Group], axis_max: f64, unit: &str, guides: &[(f64, String)]) -> String {
     let (left, width, right) = (170.0, 560.0, 150.0);
     let (line, gap) = (15.0, 9.0);
     let count: usize = groups.iter().map(|group| group.bars.len()).sum();
     let height = 28.0 + count as f64 * line + groups.len() as f64 * gap + 24.0;
-    let x = |value: f64| left + (value / top).min(1.0) * width;
-    let mut svg = open(left + width + right, height);
+    let x = |value: f64| left + (value / axis_max).min(1.0) * width;
+    let mut svg = svg_open_tag(left + width + right, height);
     // Writing to a string cannot fail, here and below.
-    for tick in ticks(top, 8.0) {
+    for tick in ticks(axis_max, 8.0) {
         let _ = write!(
             svg,
             "<line class=grid x1={0:.1} x2={0:.1} y1=20 y2={1:.1} /><text class=tick x={0:.1} y={2:.1} \
@@ -77,7 +77,7 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
     }
     let (unit_x, unit_y) = (left + width + 26.0, height - 8.0);
     let _ = write!(svg, "<text class=tick x={unit_x:.1} y={unit_y:.1}>{}</text>", escape(unit));
-    for (value, name) in guides.iter().filter(|(value, _)| *value <= top) {
+    for (value, name) in guides.iter().filter(|(value, _)| *value <= axis_max) {
         let _ = write!(
             svg,
             "<line class=guide x1={0:.1} x2={0:.1} y1=18 y2={1:.1} /><text class=guidename x={0:.1} y=13 \
@@ -104,12 +104,12 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
                 mean - left,
                 line - 2.0
             );
-            for end in [bar.min, bar.p99, bar.max].into_iter().filter(|value| *value <= top) {
+            for end in [bar.min, bar.p99, bar.max].into_iter().filter(|value| *value <= axis_max) {
                 let (at, y1, y2) = (x(end), centre - 4.0, centre + 4.0);
                 let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
             }
             let overflow_label =
-                if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
+                if bar.max > axis_max { format!(" (max {} →)", short(bar.max)) } else { String::new() };
             let (label_x, label_y, label) = (to + 6.0, centre + 4.0, short(bar.mean));
             let _ =
                 write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{overflow_label}</text>");
@@ -137,7 +137,7 @@ pub struct Frame {
     pub title: String,
     pub x_unit: String,
     pub y_unit: String,
-    /// Highest value drawn; what is above is cut off. `None`: the highest point.
+    /// The maximum of the y axis, at which values are clipped. `None` fits the axis to the data.
     pub top: Option<f64>,
     /// Labelled vertical lines.
     pub marks: Vec<(f64, String)>,
@@ -149,13 +149,13 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
     let points = || lines.iter().flat_map(|line| line.points.iter());
     let end = points().map(|point| point.0).fold(0.0, f64::max).max(1e-9);
     let highest = points().map(|point| point.1).fold(0.0, f64::max);
-    let top = frame.top.unwrap_or(highest * 1.05).max(1e-9);
+    let axis_max = frame.top.unwrap_or(highest * 1.05).max(1e-9);
     let (plot_width, plot_height) = (frame.width - left - right, frame.height - above - below);
     let x = |value: f64| left + value / end * plot_width;
-    let y = |value: f64| above + plot_height - (value / top).min(1.0) * plot_height;
-    let mut svg = open(frame.width, frame.height);
+    let y = |value: f64| above + plot_height - (value / axis_max).min(1.0) * plot_height;
+    let mut svg = svg_open_tag(frame.width, frame.height);
     let _ = write!(svg, "<text class=title x={left} y=14>{}</text>", escape(&frame.title));
-    for tick in ticks(top, 4.0) {
+    for tick in ticks(axis_max, 4.0) {
         let _ = write!(
             svg,
             "<line class=grid x1={left} x2={0:.1} y1={1:.1} y2={1:.1} /><text class=tick x={2:.1} y={3:.1} \
@@ -198,7 +198,7 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
     svg + "</svg>"
 }
 
-fn open(width: f64, height: f64) -> String {
+fn svg_open_tag(width: f64, height: f64) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" \
          style=\"max-width:{width:.0}px\" role=img>"

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Operation {
     pub name: String,
-    /// Round trips that the design allows, transfer not included.
+    /// The latency target in network round trips, excluding transfer time.
     pub budget: f64,
     pub stores: BTreeMap<String, LatencyStats>,
 }
@@ -27,7 +27,7 @@ pub struct LatencyStats {
     pub p90_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
-    /// Latency at 0, 1, … 100 percent.
+    /// The latency at each percentile from 0 to 100.
     pub curve_ms: Vec<f64>,
 }
 
@@ -55,7 +55,7 @@ impl LatencyStats {
 pub struct Run {
     pub store: String,
     pub workload: String,
-    /// `closed, 16 clients` or `open, 100/s`.
+    /// The load mode, such as `closed, 16 clients` or `open, 100/s`.
     pub pace: String,
     pub seconds: f64,
     pub operations: BTreeMap<String, LatencyStats>,

@@ -71,7 +71,7 @@ pub struct Report {
     pub cases: Vec<Case>,
 }
 
-/// Column heads of [`Case::row`].
+/// Column headers of [`Case::row`].
 pub(crate) const HEADS: [&str; 10] =
     ["case", "ops", "errors", "op/s", "MB/s", "p50", "p90", "p99", "max", "CPU µs/op (s/GB)"];
 
@@ -105,15 +105,15 @@ pub(crate) fn ratio(old: f64, new: f64) -> String {
     if old > 0.0 { format!("×{:.2}", new / old) } else { "-".into() }
 }
 
-/// A table of two reports, with ratios second to first, for the cases that both have.
+/// Compares the cases that both reports have. Each ratio is `second` divided by `first`.
 pub fn compare(first: &Report, second: &Report) -> Table {
     let name = |report: &Report, other: &str| {
         if report.label.is_empty() { other.to_owned() } else { report.label.clone() }
     };
     let (a, b) = (name(first, "A"), name(second, "B"));
-    let heads = ["op/s", "p50", "p99", "server CPU µs/op"]
+    let headers = ["op/s", "p50", "p99", "server CPU µs/op"]
         .map(|metric| [format!("{metric} {a}"), format!("{metric} {b}"), "ratio".to_owned()]);
-    let mut table = Table::new(std::iter::once("case".to_owned()).chain(heads.into_iter().flatten()));
+    let mut table = Table::new(std::iter::once("case".to_owned()).chain(headers.into_iter().flatten()));
     let server = |case: &Case| {
         let roles = case.usage.iter().filter(|(role, _)| *role != "client");
         roles.map(|(_, usage)| usage.cpu_us_per_op).sum::<f64>()

@@ -11,8 +11,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The allowed excess, in percent of the empty cluster's usage.
 const TOLERANCE: u64 = 5;
 
-/// The bytes of metadata and of blocks on all nodes. Metadata counts by file length, because the engine reserves its journal in advance and fills it
-/// slowly, even in an empty cluster. Also prints how much of the metadata is written.
+/// The bytes of metadata and of blocks on all nodes. Metadata counts by file length, because the engine preallocates its journal and fills it
+/// slowly, even in an empty cluster. Also prints the actual disk usage of the metadata.
 fn usage(bed: &Testbed) -> Result<(u64, u64)> {
     let (mut sum, mut written) = ((0, 0), 0);
     for node in &bed.processes.cluster.storage {

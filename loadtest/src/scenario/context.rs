@@ -135,7 +135,7 @@ impl Context<'_> {
             Name::DeadNode => zoned(3, 1),
             Name::ManyNodes => zoned(self.args.nodes(), 1),
             Name::LostZone => zoned(6, 2),
-            // An empty table keeps the default delays.
+            // An empty `[workers]` section keeps the default delays.
             Name::IdleCost => Shape { storage_toml: "[workers]\n".into(), ..zoned(self.args.nodes(), 0) },
             Name::LostDisk | Name::DeadDisk => Shape { disks: Some(2), ..base },
             Name::LostMetadata => Shape { storage: Some(3), ..base },

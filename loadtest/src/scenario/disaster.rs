@@ -25,7 +25,7 @@ struct Data {
     bytes: u64,
 }
 
-async fn data(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
+async fn preload(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
     let (ctx, prefix) = bed.workload_context("disaster");
     let (static_keys, bytes, _) = fill_mib(&ctx, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.measurements.mib("data", bytes);
@@ -33,7 +33,7 @@ async fn data(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
 }
 
 /// Starts the clients, and lets them run for a while.
-async fn load(cx: &Context<'_>, data: &Data) -> Load {
+async fn start_load(cx: &Context<'_>, data: &Data) -> Load {
     let mix = Mix { max_size: 256 << 10, multipart: 0, ..Mix::default() };
     let load = Load::start(&data.ctx, &data.active_keys, mix, cx.args.clients, cx.seed);
     tokio::time::sleep(LOAD_DURATION).await;
@@ -73,8 +73,8 @@ async fn destroy_and_replace(cx: &mut Context<'_>, bed: &mut Testbed, lost: &[Da
     ensure!(spares.len() == lost.len(), "{} spares cannot replace {} nodes", spares.len(), lost.len());
     let pairs = lost.iter().zip(spares).map(|(old, new)| Ok((bed.node_id(*old)?, bed.node_id(new)?)));
     let pairs = pairs.collect::<Result<Vec<_>>>()?;
-    let data = data(cx, bed).await?;
-    let clients = load(cx, &data).await;
+    let data = preload(cx, bed).await?;
+    let clients = start_load(cx, &data).await;
     Fault::Destroy(lost.to_vec()).inject(bed).await?;
     tokio::time::sleep(LOAD_DURATION).await;
     replace(cx, bed, &pairs, data.bytes).await?;
@@ -96,8 +96,8 @@ async fn replace(cx: &mut Context<'_>, bed: &Testbed, pairs: &[(String, String)]
 
 /// Kills all storage nodes and gateways at once. The cluster must recover from a plain restart, without operator action.
 pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
-    let data = data(cx, bed).await?;
-    let clients = load(cx, &data).await;
+    let data = preload(cx, bed).await?;
+    let clients = start_load(cx, &data).await;
     Fault::KillAll.inject(bed).await?;
     clients.stop().await?;
     data.ctx.history.close_unknown(data.ctx.env.now());
@@ -105,7 +105,7 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     data.ctx.failures.lock().clear();
     let took = heal_until_serving(bed).await?;
     cx.measurements.seconds("serving again after", took);
-    let clients = load(cx, &data).await;
+    let clients = start_load(cx, &data).await;
     verify_recovery(cx, bed, &data, clients).await
 }
 
@@ -113,10 +113,10 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
 /// mirror on its data disks. The second also loses its key, so it gets a new id, which replaces the old one in the layout. Both reuse the
 /// blocks on their disks.
 pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
-    let data = data(cx, bed).await?;
+    let data = preload(cx, bed).await?;
     let links = bed.links()?;
     for (victim, loses_key) in [(Daemon::storage(1), false), (Daemon::storage(2), true)] {
-        let clients = load(cx, &data).await;
+        let clients = start_load(cx, &data).await;
         let old = bed.node_id(victim)?;
         let name = bed.name(victim)?;
         Fault::Kill(victim).inject(bed).await?;

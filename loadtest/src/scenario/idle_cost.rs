@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The time allowed for the gossip that follows the first layout to end.
+/// The wait before measuring, so that gossip about the initial layout has ended.
 const COOL_DOWN: Duration = Duration::from_secs(10);
 /// The state of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";

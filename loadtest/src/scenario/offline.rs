@@ -42,13 +42,13 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     bed.converged(false, cx.args.limit()).await?;
     let verified = bed.env.now().saturating_sub(start);
     // The node must fetch at least the content of each overwritten object, and the key of each changed object.
-    let names: u64 = keys.all().map(|name| name.len() as u64).sum();
-    let difference = u64::from(keys.count().div_ceil(2)) * (SIZE + 1) + names;
+    let key_bytes: u64 = keys.all().map(|name| name.len() as u64).sum();
+    let min_transfer = u64::from(keys.count().div_ceil(2)) * (SIZE + 1) + key_bytes;
     cx.measurements.seconds("in step after", quiet);
     cx.measurements.seconds("found in step by verify after", verified);
-    cx.measurements.mib("names and content of the difference", difference);
+    cx.measurements.mib("names and content of the difference", min_transfer);
     cx.measurements.mib("exchanged with other nodes", exchanged);
-    ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot have caught up");
+    ensure!(exchanged > min_transfer, "less was exchanged than the node lacked: it cannot have caught up");
     verify(bed, &ctx, &keys, false).await?;
     Ok(())
 }

@@ -64,7 +64,7 @@ fn server(world: &World, daemon: RunningGateway) -> anyhow::Result<Admin> {
     })
 }
 
-async fn exchange<T: DeserializeOwned>(
+async fn send_request<T: DeserializeOwned>(
     admin: Admin,
     (endpoint, query): (Endpoint, &str),
     body: &Value,
@@ -132,7 +132,7 @@ impl AdminClient<'_> {
         let world = self.world;
         let admin = server(world, world.running_gateway(self.gateway).ok_or(AdminFailure::NoAnswer)?);
         let answer = world.run_on(world.gateway_hosts().start + self.gateway, |_| async move {
-            exchange(admin?, (endpoint, &query), &body).await
+            send_request(admin?, (endpoint, &query), &body).await
         });
         answer.await.ok_or(AdminFailure::NoAnswer)?.unwrap_or_else(|error| {
             world.fail_run(format!("{} cannot be called: {error:#}", endpoint.name()));

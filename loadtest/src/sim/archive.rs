@@ -32,7 +32,7 @@ const TEMPORARY: &str = "temporary";
 const MAX_PAUSE_MS: u64 = 1_500;
 pub(super) const YEAR: Duration = Duration::from_hours(365 * 24);
 
-/// A bucket separate from the workloads', and the gateway through which it is used.
+/// A client that accesses a bucket through one gateway. The main workloads do not use this bucket.
 #[derive(Clone)]
 pub(super) struct BucketClient {
     ctx: SimContext,
@@ -120,7 +120,7 @@ impl BucketClient {
         Ok(())
     }
 
-    async fn expect(&self, expected: &Version) {
+    async fn expect_intact(&self, expected: &Version) {
         let Version { key, content, put: PutDone { version: name, .. } } = expected.clone();
         let mismatch = self.call(("get", &expected.key), |_, gateway, bucket| async move {
             let object = gateway.objects.open_version(&bucket, &key, name, None).await?;
@@ -255,7 +255,7 @@ impl Archive {
                 .record_violation(TEMPORARY, format!("lifecycle rules did not expire it: {other:?}")),
         }
         for version in self.locked.iter().chain([&self.unversioned]) {
-            client.expect(version).await;
+            client.expect_intact(version).await;
         }
     }
 }

@@ -66,7 +66,7 @@ fn another_bridge_takes_over_from_one_that_dies() {
 }
 
 #[test]
-fn connections_return_when_the_only_bridge_restarts() {
+fn connections_recover_when_the_only_bridge_restarts() {
     behind_nat(Inbound::Dropped, &[1], |ctx| async move {
         let restart = || {
             ctx.world.crash(3, false, 0);
@@ -77,7 +77,7 @@ fn connections_return_when_the_only_bridge_restarts() {
 }
 
 #[test]
-fn connections_return_when_all_mappings_vanish() {
+fn connections_recover_when_all_nat_mappings_are_dropped() {
     behind_nat(Inbound::Dropped, &[1], |ctx| async move {
         let world = &ctx.world;
         recovers_from(&ctx, || world.hosts().for_each(|host| world.network.drop_mappings(host, 3))).await;

@@ -19,10 +19,10 @@ use std::time::Duration;
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// Name prefixes of the counters that count simulator events instead of client requests. These counters show whether a feature was exercised.
-const EVENTS: [&str; 6] = ["lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
+const EVENT_PREFIXES: [&str; 6] = ["lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
-    EVENTS.iter().any(|prefix| name.starts_with(prefix))
+    EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Which seeds to run, and how.
@@ -132,8 +132,8 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let (nodes, echo) = (self.nodes.map(usize::from), self.verbose > 0);
-        let is_common = self.bug.is_none() && !self.shares && !self.large;
-        let drawn = if is_common { Options::drawn(seed) } else { Options::default() };
+        let draws_features = self.bug.is_none() && !self.shares && !self.large;
+        let drawn = if draws_features { Options::drawn(seed) } else { Options::default() };
         Options {
             seed,
             nodes,

@@ -72,7 +72,7 @@ struct Write {
 }
 
 impl CasHistory {
-    fn number(&self) -> u64 {
+    fn next_write_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -158,7 +158,7 @@ fn text(list: &[u64], len: usize) -> String {
     text
 }
 
-/// The text in pieces, as a slow client sends it.
+/// Streams `text` in chunks with a pause before each, to simulate a slow client.
 fn body(text: String, pieces: usize, pause: Duration) -> Body {
     let bytes = Bytes::from(text);
     let size = bytes.len() / pieces.max(1) + 1;
@@ -207,7 +207,7 @@ async fn read_current(
     Ok(Some(SeenObject { etag, list }))
 }
 
-/// The outcome of a write as its client sees it. `None` if it certainly has no effect and reveals no state.
+/// The outcome of a write as its client sees it. `None` if the write certainly has no effect and reveals no state.
 pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
     Some(match result {
         Ok(_) => Ended::Done,
@@ -291,7 +291,7 @@ async fn write(
 
 /// Picks a random next write for `key`. `known` is the object as the client last saw it.
 fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<&SeenObject>) -> Write {
-    let number = cas_history.number();
+    let number = cas_history.next_write_number();
     let key = key.to_owned();
     let fresh = Some(vec![number]);
     let create = |list| Write {
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_a_list_of_numbers_of_the_length_asked_for() {
+    fn content_is_padded_to_the_requested_length_but_never_truncated() {
         assert_eq!(text(&[3, 14], 8), "3 14    ");
         assert_eq!(text(&[3, 14], 2), "3 14");
     }

@@ -26,7 +26,7 @@ impl ContentSpec {
         Self { generation, origin: (key.to_owned(), generation), len }
     }
 
-    /// One of a few contents that other objects have too, so that they share blocks.
+    /// Selects one of three fixed contents. Objects with the same content share deduplicated blocks.
     pub(super) fn duplicate(generation: Generation, choice: u64, block_size: u64) -> Self {
         let len = [block_size, 2 * block_size, 3 * block_size + 100][choice as usize % 3];
         Self { generation, origin: ("alike".into(), choice % 3), len }

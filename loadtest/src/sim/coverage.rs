@@ -66,10 +66,10 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         .map(|(name, value)| format!("{name} {value}"));
     let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.to_owned());
     let features: Vec<String> = choices.chain(switches).collect();
-    let with_later = |(at, one): (usize, &String)| {
+    let pairs_with_later_features = |(at, one): (usize, &String)| {
         features[at + 1..].iter().map(|other| (one.clone(), other.clone())).collect::<Vec<_>>()
     };
-    features.iter().enumerate().flat_map(with_later).collect()
+    features.iter().enumerate().flat_map(pairs_with_later_features).collect()
 }
 
 fn possible_pairs() -> BTreeSet<Pair> {
@@ -93,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coding_and_the_witness_meet_every_other_feature() {
+    fn erasure_coding_and_witness_are_combined_with_every_other_feature() {
         let possible_pairs = possible_pairs();
         let partners = |feature: &str| -> BTreeSet<&String> {
-            let other = |pair: &&Pair| pair.0 == feature || pair.1 == feature;
+            let has_feature = |pair: &&Pair| pair.0 == feature || pair.1 == feature;
             possible_pairs
                 .iter()
-                .filter(other)
+                .filter(has_feature)
                 .map(|(one, other)| if one == feature { other } else { one })
                 .collect()
         };

@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) type LiveVersions = BTreeMap<VersionId, BTreeSet<Hash>>;
 
 /// The live versions of a quiescent cluster.
-pub(super) async fn wanted(world: &World) -> anyhow::Result<LiveVersions> {
+pub(super) async fn live_versions(world: &World) -> anyhow::Result<LiveVersions> {
     let nodes = inspect::cluster(world, false).await?.nodes;
-    let mut wanted: LiveVersions = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
+    let mut live_versions: LiveVersions = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
     for (version, blocks) in nodes.iter().flat_map(|node| &node.manifests) {
-        wanted.entry(*version).and_modify(|all| all.extend(blocks));
+        live_versions.entry(*version).and_modify(|all| all.extend(blocks));
     }
-    Ok(wanted)
+    Ok(live_versions)
 }
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct Holdings {
 pub(super) struct Inventory(BTreeMap<HostId, Holdings>);
 
 impl Inventory {
-    pub(super) fn take(world: &World, wanted: &LiveVersions) -> anyhow::Result<Self> {
+    pub(super) fn take(world: &World, live_versions: &LiveVersions) -> anyhow::Result<Self> {
         let mut nodes = BTreeMap::<HostId, Holdings>::new();
         for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
             let view = match world.node(host) {
@@ -48,7 +48,7 @@ impl Inventory {
                 let row = Stored::parse(TableId::Object, &key, &value)?.decode_short(&key)?;
                 holdings.rows.push((key, row));
             }
-            for block in wanted.values().flatten() {
+            for block in live_versions.values().flatten() {
                 holdings.shares.insert(*block, stored_share(world, host, &*view, block)?);
             }
         }
@@ -80,16 +80,16 @@ impl Inventory {
         Share::can_rebuild(&shares)
     }
 
-    /// Returns the key and id of each recoverable version in `wanted`. A version is recoverable if it is still live after the rows of all nodes are
+    /// Returns the key and id of each recoverable version in `live_versions`. A version is recoverable if it is still live after the rows of all nodes are
     /// merged, and all its blocks can be rebuilt.
-    pub(super) fn recoverable(&self, wanted: &LiveVersions) -> BTreeSet<(String, VersionId)> {
+    pub(super) fn recoverable(&self, live_versions: &LiveVersions) -> BTreeSet<(String, VersionId)> {
         let mut merged = BTreeMap::<&Bytes, ObjectRow>::new();
         for (key, row) in self.0.values().flat_map(|node| &node.rows) {
             merged.entry(key).and_modify(|known| known.merge(row)).or_insert_with(|| row.clone());
         }
         let if_recoverable = |row: &ObjectRow| {
             let version = row.live()?.blocks_id();
-            wanted
+            live_versions
                 .get(&version)?
                 .iter()
                 .all(|block| self.can_rebuild(block))

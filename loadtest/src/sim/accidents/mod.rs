@@ -1,8 +1,8 @@
-//! Accidents of operators and machines, beyond the one loss that a cluster promises to survive (`common/docs/data-safety.md`).
+//! Simulates accidents: operator errors and machine failures that exceed the cluster's fault tolerance (`common/docs/data-safety.md`).
 //!
-//! Accidents are a run's last phase, during which a client keeps writing. After each one, these must hold, except for losses that a command reported and the operator confirmed:
+//! Accidents run last, while a client keeps writing. These invariants must hold after each, unless the operator confirmed a reported loss:
 //!
-//! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
+//! - Data that was recoverable from the disks stays recoverable, unless the accident itself physically destroyed it.
 //! - If the status says "healthy", every version is listed and can be read. Only a purged version may be listed but unreadable.
 //! - A deleted object stays deleted.
 //!
@@ -70,18 +70,18 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
         sleep(REACTION_TIME).await;
     }
     let archive = Archive::create(ctx, "vault", YEAR).await?;
-    let plain = BucketClient::create(ctx, 0, "plain".into()).await?;
-    let replica = store.map(|store| Replica::start(ctx, store, [&plain, &archive.client]));
+    let unversioned = BucketClient::create(ctx, 0, "plain".into()).await?;
+    let replica = store.map(|store| Replica::start(ctx, store, [&unversioned, &archive.client]));
     let mut replica = OptionFuture::from(replica).await.transpose()?;
-    let images = images_before_deletion(world, &plain, accidents).await?;
+    let images = images_before_deletion(world, &unversioned, accidents).await?;
     let catalog = catalog::read(ctx, |_| false)
         .await
         .map_err(|problem| anyhow::anyhow!("before any accident, {problem}"))?;
     sleep(REACTION_TIME).await;
-    let wanted = inventory::wanted(world).await?;
-    let operator = Operator { ctx, wanted: &wanted, confirmed: Confirmed::default() };
-    let mut writer = Writer::new(plain.clone());
-    let mut scenario = Scenario { ctx, operator, archive, plain, images, catalog };
+    let live_versions = inventory::live_versions(world).await?;
+    let operator = Operator { ctx, live_versions: &live_versions, confirmed: Confirmed::default() };
+    let mut writer = Writer::new(unversioned.clone());
+    let mut scenario = Scenario { ctx, operator, archive, unversioned, images, catalog };
     replica.as_mut().map(Replica::check).transpose()?;
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
@@ -103,7 +103,7 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
 /// Takes disk images of the nodes that will be rolled back. Then deletes an object, and waits until its tombstone can have been collected.
 async fn images_before_deletion(
     world: &World,
-    plain: &BucketClient,
+    unversioned: &BucketClient,
     accidents: &[Accident],
 ) -> anyhow::Result<BTreeMap<HostId, Image>> {
     let hosts: Vec<HostId> =
@@ -111,13 +111,13 @@ async fn images_before_deletion(
     if hosts.is_empty() {
         return Ok(BTreeMap::new());
     }
-    plain.put(DELETED, None).await?;
-    plain.put(REPLACED, None).await?;
+    unversioned.put(DELETED, None).await?;
+    unversioned.put(REPLACED, None).await?;
     sleep(REACTION_TIME).await;
     let images = hosts.into_iter().map(|host| (host, world.image(host))).collect();
-    plain.delete(DELETED, None).await?;
-    plain.put(REPLACED, None).await?;
-    plain.put("written", None).await?;
+    unversioned.delete(DELETED, None).await?;
+    unversioned.put(REPLACED, None).await?;
+    unversioned.put("written", None).await?;
     let workers = &world.knobs.workers;
     sleep(workers.tombstone_delay.min(workers.tombstone_settle) + workers.tombstone_settle + REACTION_TIME)
         .await;
@@ -138,7 +138,7 @@ struct Scenario<'a> {
     operator: Operator<'a>,
     archive: Archive,
     /// An unversioned bucket.
-    plain: BucketClient,
+    unversioned: BucketClient,
     images: BTreeMap<HostId, Image>,
     /// The versions that were readable before the first accident.
     catalog: Catalog,
@@ -146,7 +146,7 @@ struct Scenario<'a> {
 
 impl Scenario<'_> {
     async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
-        let (world, wanted) = (&self.ctx.world, self.operator.wanted);
+        let (world, live_versions) = (&self.ctx.world, self.operator.live_versions);
         let before = self.damage(accident)?;
         if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
             writer.forget();
@@ -161,14 +161,14 @@ impl Scenario<'_> {
         let before = before
             .without(|host| confirmed.nodes.contains(&host))
             .without_partitions(&confirmed.partitions, world.knobs.partition_bits)
-            .recoverable(wanted);
-        let after = Inventory::take(world, wanted)?.recoverable(wanted);
+            .recoverable(live_versions);
+        let after = Inventory::take(world, live_versions)?.recoverable(live_versions);
         if let Some((key, version)) =
             before.difference(&after).find(|(_, version)| !self.operator.has_purged(*version))
         {
             anyhow::bail!(
                 "version {version} of [{key}] could be recovered before, but not afterwards; its blocks: {:?}",
-                wanted[version]
+                live_versions[version]
             );
         }
         self.check_deleted().await?;
@@ -196,7 +196,7 @@ impl Scenario<'_> {
             }
             _ => {}
         }
-        let mut surviving = Inventory::take(world, self.operator.wanted)?;
+        let mut surviving = Inventory::take(world, self.operator.live_versions)?;
         if let Accident::LoseMetadata(host) = accident {
             world.crash(host, true, 0);
             world.wipe_metadata_and_mirror(host);
@@ -273,7 +273,7 @@ impl Scenario<'_> {
     }
 
     async fn check_deleted(&self) -> anyhow::Result<()> {
-        let bucket = self.plain.bucket.clone();
+        let bucket = self.unversioned.bucket.clone();
         let head = self
             .ctx
             .call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, DELETED, None).await });

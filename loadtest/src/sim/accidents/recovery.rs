@@ -42,7 +42,7 @@ pub(super) struct Confirmed {
 
 pub(super) struct Operator<'a> {
     pub(super) ctx: &'a SimContext,
-    pub(super) wanted: &'a LiveVersions,
+    pub(super) live_versions: &'a LiveVersions,
     pub(super) confirmed: Confirmed,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Operator<'a> {
     }
 
     pub(super) fn has_purged(&self, version: VersionId) -> bool {
-        self.wanted.get(&version).is_some_and(|blocks| !blocks.is_disjoint(&self.confirmed.blocks))
+        self.live_versions.get(&version).is_some_and(|blocks| !blocks.is_disjoint(&self.confirmed.blocks))
     }
 
     pub(super) async fn health(&self) -> Result<ClusterHealth, AdminFailure> {
@@ -158,7 +158,7 @@ impl<'a> Operator<'a> {
         let is_abandoned = |host: HostId| {
             unreachable.contains(&host) && !layout.newest().roles.contains_key(&world.id(host))
         };
-        let before = Inventory::take(world, self.wanted).map(|all| all.without(is_abandoned));
+        let before = Inventory::take(world, self.live_versions).map(|all| all.without(is_abandoned));
         let result = command.run(self.ctx, 0).await;
         // Record the loss even if the purge failed, because it may already have deleted some of the versions.
         if !before.is_ok_and(|members| members.can_rebuild(&block)) {

@@ -1,4 +1,4 @@
-//! Tests that run fixed sequences of accidents. Many also plant a bug, to verify that the checks detect it.
+//! Fixed sequences of accidents. Many tests inject a bug that the checks must detect. A "forced" node is one that ran `force-new-cluster`.
 
 use super::{Accident, run};
 use crate::sim::admin::AdminClient;
@@ -50,7 +50,7 @@ async fn restart(world: &World, host: HostId) {
     sleep(MINUTE).await;
 }
 
-async fn force(world: &World, host: HostId) {
+async fn force_new_cluster_and_wait(world: &World, host: HostId) {
     super::force_new_cluster(world, host).await.unwrap();
     sleep(5 * MINUTE).await;
 }
@@ -71,7 +71,7 @@ fn a_forced_layout_at_one_host_leaves_the_healthy_nodes_and_their_gateway_alone(
     for forced in [0, 2] {
         with_objects(None, |ctx| async move {
             let world = &ctx.world;
-            force(world, forced).await;
+            force_new_cluster_and_wait(world, forced).await;
             restart(world, GATEWAY).await;
             assert_eq!(nodes_in_layout_of(world, GATEWAY), 3);
             assert!(world.storage_hosts().all(|host| keeps_all_partitions(world, host)));
@@ -87,7 +87,7 @@ fn a_forced_survivor_serves_and_the_abandoned_nodes_keep_their_data() {
         let world = &ctx.world;
         world.crash(1, true, 0);
         world.crash(2, true, 0);
-        force(world, 0).await;
+        force_new_cluster_and_wait(world, 0).await;
         assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&ctx).await), (1, KEYS.len()));
         restart(world, 1).await;
         restart(world, GATEWAY).await;
@@ -99,7 +99,7 @@ fn a_forced_survivor_serves_and_the_abandoned_nodes_keep_their_data() {
 #[test]
 fn nodes_that_follow_any_forced_layout_drop_their_partitions() {
     with_objects(Some(Bug::FollowsForcedLayout), |ctx| async move {
-        force(&ctx.world, 2).await;
+        force_new_cluster_and_wait(&ctx.world, 2).await;
         assert!(!keeps_all_partitions(&ctx.world, 0));
     });
 }
@@ -141,7 +141,7 @@ fn a_rolled_back_node_does_not_bring_deleted_objects_back() {
     assert_eq!(resurrected_by_a_rollback(Some(Bug::NoCollectionRounds), true), KEYS.len());
 }
 
-/// Whether any member confirms a future time while node 2 is down, and the clocks of node 1 and the gateway are ahead.
+/// Whether any member's majority-confirmed time is in the future while node 2 is down, and the clocks of node 1 and the gateway are ahead.
 fn confirms_the_future(bug: Option<Bug>) -> bool {
     const AHEAD: i64 = 400 * 86_400_000_000;
     with_objects(bug, |ctx| async move {
@@ -250,7 +250,7 @@ fn a_forced_survivor_with_only_fragments_is_not_healthy() {
 }
 
 #[test]
-fn a_client_that_reads_while_a_rolled_back_node_starts_brings_nothing_back() {
+fn reads_during_the_start_of_a_rolled_back_node_do_not_resurrect_deleted_objects() {
     assert_detected(
         Bug::NoCollectionRounds,
         |_| {},
@@ -348,7 +348,7 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
         sleep(2 * MINUTE).await;
         world.crash(1, true, 0);
         world.crash(2, true, 0);
-        force(world, 0).await;
+        force_new_cluster_and_wait(world, 0).await;
         // Only the gateway reaches the former replica, so the survivor cannot fetch its fragment.
         world.network.cut(&[(0, 1), (1, 0)]);
         world.wipe_metadata_and_mirror(1);
@@ -367,7 +367,7 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
 }
 
 #[test]
-fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
+fn force_new_cluster_on_a_refilling_node_reports_the_partitions_to_be_erased() {
     with_objects(None, |ctx| async move {
         let world = &ctx.world;
         world.crash(0, true, 0);

@@ -43,7 +43,7 @@ impl Writer {
         self.acknowledged.clear();
     }
 
-    /// Takes this client's objects out of `catalog`. The error names an acknowledged one that is missing.
+    /// Removes this client's objects from `catalog`. Fails if an acknowledged write is missing from it.
     pub(super) fn take_from(&self, catalog: &mut Catalog) -> Result<(), String> {
         let own: Vec<String> =
             catalog.extract_if(.., |name, _| name.contains(PREFIX)).map(|(name, _)| name).collect();

@@ -257,9 +257,9 @@ pub(super) fn check_honest_nodes(world: &World) {
     for (node, rejections) in world.rejections() {
         // An honest node can serve rows of a still unknown key generation, because anti-entropy may deliver them before gossip delivers the new
         // roster.
-        let is_early =
+        let is_ahead_of_roster =
             knobs.mode.changes_keys() && matches!(rejections.last.reason, Rejection::UnknownGeneration(_));
-        if Some(node) != forger && !is_early {
+        if Some(node) != forger && !is_ahead_of_roster {
             world.fail_run(format!(
                 "a gateway reports the honest node {}: {}",
                 node.short(),

@@ -52,8 +52,8 @@ pub(super) async fn change(ctx: SimContext) {
     }
 }
 
-/// Starts a key generation at one member, and returns once a gateway has saved it. That member's roster may be outdated, as when two operators rotate
-/// at once.
+/// Starts a key generation at one member, and returns once a gateway has saved it. That member's roster (its signed list of members and keys)
+/// may be outdated, as when two operators rotate keys concurrently.
 async fn publish(ctx: &SimContext, random: &mut StdRng) -> Generation {
     let world = &ctx.world;
     loop {
@@ -116,17 +116,17 @@ fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generatio
 }
 
 /// The key state of each member, or `None` if it is not running.
-fn states(world: &World) -> Vec<Option<KeyState>> {
+fn key_states(world: &World) -> Vec<Option<KeyState>> {
     let state_of = |host: HostId| world.membership(host).map(|running| running.cluster().key_state());
     world.hosts_that_are(HostStatus::Member).into_iter().map(state_of).collect()
 }
 
 /// The only generation in use, once all members have retired the others.
 fn final_generation(world: &World) -> Option<Generation> {
-    let states = states(world);
-    let first = (*states.first()?)?;
+    let key_states = key_states(world);
+    let first = (*key_states.first()?)?;
     let is_final = first.is_encrypted() && !first.is_changing();
-    (is_final && states.iter().all(|state| *state == Some(first))).then_some(first.newest)
+    (is_final && key_states.iter().all(|state| *state == Some(first))).then_some(first.newest)
 }
 
 /// Waits until the old keys are retired, and checks that no replica holds a row that needs them. Then waits until all blocks are encrypted. The later
@@ -152,7 +152,7 @@ async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
         if let Some(generation) = now.filter(|_| now == before) {
             return Ok(generation);
         }
-        anyhow::ensure!(world.log.now() < end, "keys {:?}, progress {:?}", states(world), progress(world));
+        anyhow::ensure!(world.log.now() < end, "keys {:?}, progress {:?}", key_states(world), progress(world));
         before = now;
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -102,8 +102,8 @@ pub(super) fn needles(compression: Option<i32>) -> Vec<Needle> {
     ];
     let mut needles: Vec<Needle> = marks.into_iter().map(|(name, mark)| (name, mark.into())).collect();
     let part = Content::Random.md5();
-    let of_multipart: [u8; 16] = Md5::digest(part).into();
-    for md5 in [Content::Small.md5(), part, of_multipart] {
+    let multipart_md5: [u8; 16] = Md5::digest(part).into();
+    for md5 in [Content::Small.md5(), part, multipart_md5] {
         needles.push(("an ETag in hexadecimal", hex::encode(md5).into_bytes()));
         needles.push(("a binary MD5 digest", md5.to_vec()));
     }

@@ -119,7 +119,7 @@ pub(super) fn metadata_lost(world: &World, ledger: &Ledger, random: &mut StdRng)
     later(world, duration, move |world| world.start(host));
 }
 
-/// For a while, every second read snapshot of a node's metadata is torn: it has the latest row, but not that row's separately stored details.
+/// For a while, every second read snapshot of a node's metadata is torn: it has the latest row, but not the separately stored part of that row.
 pub(super) fn torn_snapshots(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let duration = fault_duration(random);

@@ -14,8 +14,8 @@ pub(super) fn fault_duration(random: &mut StdRng) -> Duration {
 }
 
 /// Picks a random element. An empty slice consumes no random number.
-pub(in super::super) fn any<T: Clone>(random: &mut StdRng, of: &[T]) -> Option<T> {
-    (!of.is_empty()).then(|| pick(random, of))
+pub(in super::super) fn any<T: Clone>(random: &mut StdRng, items: &[T]) -> Option<T> {
+    (!items.is_empty()).then(|| pick(random, items))
 }
 
 /// A storage node that faults may affect.

@@ -1,7 +1,7 @@
 //! Tracks which nodes have lost durable data. Durability is guaranteed while fewer than a write quorum of the copies are destroyed, so with three
 //! copies only one node may lose data until it is repaired.
 //!
-//! A lost copy counts until the cluster has shown that every copy is back ([`Ledger::mark_all_restored`]).
+//! A node counts against this limit until all copies are verified as restored ([`Ledger::mark_all_restored`]).
 
 use super::super::net::HostId;
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ impl Ledger {
         is_allowed
     }
 
-    /// Records the loss of a whole zone. No replica set may have more than one member in it.
+    /// Records the loss of a whole zone. No replica set may have more than one member in that zone.
     pub(in super::super) fn lose_zone(&self, hosts: &[HostId]) {
         self.0.lock().lost.extend(hosts);
     }

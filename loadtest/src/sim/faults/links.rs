@@ -20,7 +20,7 @@ fn cut(world: &World, random: &mut StdRng, links: Vec<Link>, what: String) {
     });
 }
 
-/// Links between hosts of one set and the rest: into it, out of it, or both.
+/// Returns the links between the `inside` hosts and the rest in a random direction (inbound, outbound or both), and a label for the log.
 fn links_around(
     world: &World,
     random: &mut StdRng,
