@@ -166,7 +166,7 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
     });
 }
 
-/// All writers read the row before any of them writes, so their reads are stale by their turn. Each may need one more read and write, but no more.
+/// All writers read the row before the first write, which makes the other reads stale. Each writer may retry its read and write at most once.
 #[test]
 fn writers_at_one_gateway_do_not_preempt_each_other() {
     on_a_cluster(|ctx| async move {

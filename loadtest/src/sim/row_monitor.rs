@@ -1,5 +1,5 @@
 //! Checks at every commit that no node stores an object's row before its blocks and their references were on a write quorum
-//! (`common/docs/single-block.md`). It counts the nodes that have ever had them, so later losses do not affect it.
+//! (`common/docs/single-block.md`). Every node that ever stored a block or reference counts, so later data loss raises no false alarm.
 
 use super::inspect::open_row;
 use super::net::HostId;

@@ -57,8 +57,8 @@ pub(super) async fn run_seed(options: &Options) -> Report {
     let ctx = SimContext::new(world.clone());
     let cas_history = CasHistory::default();
     match &world.knobs.shares {
-        Some(knobs) => Box::pin(with_shares(&ctx, knobs)).await,
-        None => with_copies(&ctx, &cas_history, options).await,
+        Some(knobs) => Box::pin(run_shares_scenario(&ctx, knobs)).await,
+        None => run_default_scenario(&ctx, &cas_history, options).await,
     }
     report(&ctx, &cas_history)
 }
@@ -82,7 +82,7 @@ pub(super) fn report(ctx: &SimContext, cas_history: &CasHistory) -> Report {
     Report { log: log.text(), violations, faults: world.violations(), counts, took: log.now() }
 }
 
-async fn with_copies(ctx: &SimContext, cas_history: &CasHistory, options: &Options) {
+async fn run_default_scenario(ctx: &SimContext, cas_history: &CasHistory, options: &Options) {
     crypt::ledger::start();
     if ctx.world.knobs.encryption.dishonesty == Dishonesty::Off {
         row_monitor::start(&ctx.world);
@@ -121,7 +121,7 @@ async fn with_copies(ctx: &SimContext, cas_history: &CasHistory, options: &Optio
     }
 }
 
-async fn with_shares(ctx: &SimContext, knobs: &ShareKnobs) {
+async fn run_shares_scenario(ctx: &SimContext, knobs: &ShareKnobs) {
     let monitor = shares::Monitor::start(ctx);
     match set_up(&ctx.world).await {
         Ok(()) => shares::run(&monitor, knobs).await,

@@ -85,7 +85,7 @@ async fn a_block_on_one_node(ctx: SimContext) -> Option<usize> {
     tokio::time::timeout(ONE_WAY, put(&ctx, 0, KEY, 2 * LEN, None, NO_DELAY)).await.unwrap_err();
     world.crash(GATEWAY, true, 0);
     world.crash(0, true, 0);
-    // The other nodes close the silent connections, so what the gateway has sent them is lost.
+    // The other nodes close the silent connections, which discards the gateway's undelivered data.
     sleep(30 * SECOND).await;
     world.network.heal_all();
     // The other nodes cannot fetch from node 0, and it cannot reach them.
@@ -167,8 +167,8 @@ fn live_rows(ctx: &SimContext, table: TableId) -> usize {
     all.filter(|(key, value)| Stored::parse(table, key, value).unwrap().live).count()
 }
 
-/// Cuts the power during an upload that does not reach the nodes in `missed`. If the upload can reach a quorum, the cut comes just after it. Node 1's
-/// disk is full from the upload on.
+/// Cuts the power during an upload that does not reach the nodes in `missed`. If it can reach a quorum, it is acknowledged first. Node 1's
+/// disk is filled before the upload and stays full.
 ///
 /// Returns the upload's length once node 0 is left with an undecided row. All hosts are then down.
 async fn interrupt_upload(ctx: &SimContext, missed: &[HostId]) -> Option<usize> {
@@ -274,7 +274,7 @@ fn an_undecided_key_can_be_overwritten_or_deleted() {
 }
 
 #[test]
-fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
+fn a_row_stored_by_the_node_with_a_full_disk_is_decided_without_copying_its_block() {
     QuietCluster::new().run(|ctx| async move {
         let acknowledged = interrupt_upload(&ctx, &[]).await.unwrap();
         start(&ctx, &[0, 1, GATEWAY]).await;
@@ -283,7 +283,7 @@ fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
 }
 
 #[test]
-fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
+fn a_failed_upload_does_not_take_effect_while_a_change_feed_is_open() {
     // Test both cases: a gateway attaches feed events to its writes only after an earlier write has told it that the feed is open.
     for knows_feed in [false, true] {
         QuietCluster::new().gateways(&[NO_DELAY, NO_DELAY]).run(|ctx| async move {

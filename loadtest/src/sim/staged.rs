@@ -93,17 +93,17 @@ async fn a_row_on_one_node(ctx: SimContext) -> Vec<Call> {
     put(&ctx, 0, "warm", 1, None, Duration::ZERO).await.unwrap();
     let network = &ctx.world.network;
     let both_ways = |node| [(GATEWAY, node), (node, GATEWAY)];
-    let (one, two) = (both_ways(1), both_ways(2));
-    network.cut(&[one, two].concat());
+    let (links_to_1, links_to_2) = (both_ways(1), both_ways(2));
+    network.cut(&[links_to_1, links_to_2].concat());
     let (lost, _) = write(&ctx, 0, (10, Duration::ZERO), None).await;
     // Also drop the messages in flight.
     network.reset(GATEWAY, 1);
     network.reset(GATEWAY, 2);
-    network.heal(&one);
+    network.heal(&links_to_1);
     tokio::time::sleep(30 * SECOND).await;
     let create = || Some((Predicate::Absent, Precondition::Absent));
     let (refused, _) = write(&ctx, 0, (20, Duration::ZERO), create()).await;
-    network.heal(&two);
+    network.heal(&links_to_2);
     ctx.world.crash(0, true, 0);
     tokio::time::sleep(SECOND).await;
     let (second, _) = write(&ctx, 1, (30, Duration::ZERO), create()).await;
@@ -129,24 +129,24 @@ async fn writes_in_different_orders(ctx: SimContext) -> [Ended; 2] {
     [older.ended, newer.ended]
 }
 
-/// A delete reaches only one node. An update of the previous version builds on it, and then that node goes down. Returns whether the object exists,
-/// and whether the latest version is a delete marker.
+/// A delete reaches only node 0. A metadata update of the previous version reads the deleted row, and then node 0 goes down. Returns whether the
+/// object exists, and whether the latest version is a delete marker.
 async fn a_marker_on_one_node(ctx: SimContext) -> (bool, bool) {
     enable_versioning(&ctx).await;
     let version = put(&ctx, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
     let gateway = ctx.world.running_gateway(0).unwrap().gateway;
     let (objects, bucket) = (&gateway.objects, gateway.control.resolve(BUCKET).await.unwrap());
     let network = &ctx.world.network;
-    let [one, two] = [1, 2].map(|node| [(GATEWAY, node), (node, GATEWAY)]);
-    network.cut(&[one, two].concat());
+    let [links_to_1, links_to_2] = [1, 2].map(|node| [(GATEWAY, node), (node, GATEWAY)]);
+    network.cut(&[links_to_1, links_to_2].concat());
     objects.delete(&bucket, KEY).await.unwrap_err();
     network.reset(GATEWAY, 1);
     network.reset(GATEWAY, 2);
-    network.heal(&one);
+    network.heal(&links_to_1);
     tokio::time::sleep(30 * SECOND).await;
     objects.update_metadata(&bucket, KEY, Some(version), |_| Ok(())).await.unwrap();
     ctx.world.crash(0, true, 0);
-    network.heal(&two);
+    network.heal(&links_to_2);
     tokio::time::sleep(30 * SECOND).await;
     let marker = objects.latest_marker(&bucket, KEY).await.unwrap();
     (objects.head(&bucket, KEY, None).await.is_ok(), marker.is_some())

@@ -140,7 +140,7 @@ fn an_upload_respects_its_rate_limit_in_every_ten_second_window() {
     });
 }
 
-/// The fraction of one uplink that a transfer of the backup reaches while the storage node of site 2 has `limits`.
+/// The throughput of a backup transfer as a fraction of one uplink's capacity, while the storage node of site 2 has `limits`.
 async fn utilization_with_limit(
     world: &World,
     limits: RateLimits,

@@ -5,9 +5,9 @@
 //! - T3: rows that come with a block are neither staged nor written if the body arrived more than `CALL_DEADLINE` after the head, or
 //!   too late for T1. Plain writes may miss T1, because nodes reject those below the timestamp floor left by collected tombstones.
 //!
-//! A call's age counts from before it waits in any queue of the caller, until its handler returns or is dropped. A job that the
-//! handler has submitted may be committed later, but the commit queue is first in, first out. For the same reason, time in which the
-//! receiver is paused does not count. Identical calls cannot be told apart and have the same effect, so the latest one counts.
+//! A call's age counts from before it waits in any queue of the caller, until its handler returns or is dropped. A job that the handler has
+//! submitted may commit later. That is safe because the commit queue is FIFO, so no later job can overtake it. For the same reason, time in which
+//! the receiver is paused does not count. Identical calls cannot be told apart and have the same effect, so age is measured from the latest.
 
 use super::log::{FAULT, Log};
 use async_trait::async_trait;
@@ -56,7 +56,7 @@ const BLOCK_PUTS: [(u16, &str); 3] =
     [method_entry::<PutBlock>(), method_entry::<PassBlock>(), method_entry::<PutWhole>()];
 
 /// `None` for a method that has no time bound.
-fn name_of(method: u16) -> Option<&'static str> {
+fn bounded_method_name(method: u16) -> Option<&'static str> {
     ROW_WRITES.iter().chain(&BLOCK_PUTS).find(|(number, _)| *number == method).map(|(_, name)| *name)
 }
 
@@ -115,7 +115,7 @@ impl TimeBounds {
     }
 
     fn record_call(&self, caller: NodeId, node: NodeId, method: u16, head: &[u8]) {
-        if name_of(method).is_some() {
+        if bounded_method_name(method).is_some() {
             self.state.lock().issued.insert((caller, node, method, Hash::of(head)), self.log.now());
         }
     }
@@ -170,13 +170,13 @@ pub(super) fn is_staged(disks: &[MemoryDisk], row: &[u8]) -> bool {
 }
 
 /// Checks T1 when it is dropped, so that cancelled handlers are checked too.
-struct RowWrite<'a> {
+struct RowWriteGuard<'a> {
     node: &'a Receiver,
     name: &'static str,
     issued: Duration,
 }
 
-impl Drop for RowWrite<'_> {
+impl Drop for RowWriteGuard<'_> {
     fn drop(&mut self) {
         let age = self.node.age(self.issued);
         if age > MESSAGE_LIFETIME {
@@ -185,8 +185,8 @@ impl Drop for RowWrite<'_> {
     }
 }
 
-/// The put in a call of [`BLOCK_PUTS`]. The rows of a [`PutWhole`] are returned in `write`.
-fn put_of(call: &Incoming) -> Option<PutBlock> {
+/// Decodes the [`PutBlock`] of a call to one of [`BLOCK_PUTS`]. The rows of a [`PutWhole`] are returned in `write`.
+fn decode_put(call: &Incoming) -> Option<PutBlock> {
     Some(match call.method {
         PutBlock::METHOD => decode_request::<PutBlock>(&call.head).ok()?.message,
         PassBlock::METHOD => decode_request::<PassBlock>(&call.head).ok()?.message.put,
@@ -243,14 +243,14 @@ impl CheckedHandler {
             });
             call.body = Body::from_stream(length, timed);
         }
-        let answer = self.inner.handle(call).await;
+        let response = self.inner.handle(call).await;
         let (age, block) = (self.node.age(first_issued), put.block);
-        if answer.is_ok() && age > TRANSFER_LIFETIME {
+        if response.is_ok() && age > TRANSFER_LIFETIME {
             self.node.report("T2", &format!("stored block {block} {age:.1?} after its put was issued"));
         }
         let late_row = late_row.lock().take();
         let is_kept = |row: Vec<u8>| {
-            if method == PutWhole::METHOD { answer.is_ok() } else { is_staged(&self.node.disks, &row) }
+            if method == PutWhole::METHOD { response.is_ok() } else { is_staged(&self.node.disks, &row) }
         };
         if late_row.is_some_and(is_kept) {
             self.node.report(
@@ -258,14 +258,14 @@ impl CheckedHandler {
                 &format!("kept the rows that came with block {block}, {age:.1?} after they were issued"),
             );
         }
-        answer
+        response
     }
 }
 
 #[async_trait]
 impl Handler for CheckedHandler {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
-        let Some(name) = name_of(call.method) else { return self.inner.handle(call).await };
+        let Some(name) = bounded_method_name(call.method) else { return self.inner.handle(call).await };
         let key = (call.peer, self.node.id, call.method, Hash::of(&call.head));
         let issued = self.node.bounds.state.lock().issued.get(&key).copied();
         let Some(issued) = issued else {
@@ -273,7 +273,7 @@ impl Handler for CheckedHandler {
                 .report("T1", &format!("got a {name} of unknown age: it did not pass `Cluster::on_call`"));
             return self.inner.handle(call).await;
         };
-        if let Some(put) = put_of(&call) {
+        if let Some(put) = decode_put(&call) {
             return self.put(call, put, issued).await;
         }
         let transit = self.node.age(issued);
@@ -281,7 +281,7 @@ impl Handler for CheckedHandler {
             let TimeBounds { log, state } = &self.node.bounds;
             state.lock().transits.entry((call.peer, self.node.id)).or_default().push((log.now(), transit));
         }
-        let _check = RowWrite { node: &self.node, name, issued };
+        let _check = RowWriteGuard { node: &self.node, name, issued };
         self.inner.handle(call).await
     }
 

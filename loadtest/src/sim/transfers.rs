@@ -62,7 +62,7 @@ pub(super) async fn run(ctx: &SimContext) {
     }
     let random = &mut ctx.world.rng("transfers");
     let name = random.random::<u16>();
-    let [first, second, reader] = [(); 3].map(|()| random.random_range(0..ctx.world.knobs.gateways.len()));
+    let [multipart_writer, put_writer, reader] = [(); 3].map(|()| random.random_range(0..ctx.world.knobs.gateways.len()));
     let download = async |key: &str, len, size| {
         ctx.tally("transfer: upload");
         if ctx.download_in_ranges(reader, key, len, size).await {
@@ -73,15 +73,15 @@ pub(super) async fn run(ctx: &SimContext) {
         (MIN_PART_SIZE + random.random_range(1..2 * BLOCK), random.random_range(BLOCK..3 * BLOCK));
     let multipart = async {
         let key = format!("transfer/{name}/parts");
-        if ctx.upload_in_parts(first, &key, multipart_len).await {
+        if ctx.upload_in_parts(multipart_writer, &key, multipart_len).await {
             download(&key, multipart_len, 2 * BLOCK).await;
             // Delete this large object to save time, because the final checks read every object through every gateway.
-            ctx.delete(ACTOR, first, &key, false).await;
+            ctx.delete(ACTOR, multipart_writer, &key, false).await;
         }
     };
     let put = async {
         let key = format!("transfer/{name}/whole");
-        if ctx.put(ACTOR, second, &key, put_len, 3).await {
+        if ctx.put(ACTOR, put_writer, &key, put_len, 3).await {
             download(&key, put_len, BLOCK + 1).await;
         }
     };

@@ -60,7 +60,7 @@ impl Findings {
     }
 }
 
-/// Runs `hayloft verify` once. Its exit status is ignored, because any error that it finds makes it fail.
+/// Runs `hayloft verify` once. The exit status is ignored, because it is also nonzero when a completed verification has found errors.
 pub async fn findings(operator: &Operator) -> Result<Findings> {
     let json = operator.printed_json(&["verify"], VERIFY_TIMEOUT).await?;
     let fields = |name: &str| json.get(name).and_then(Value::as_object);
@@ -96,7 +96,7 @@ impl Testbed {
         up.await.with_context(|| format!("not every node is up after {timeout:?}"))
     }
 
-    /// Waits until the layout is settled and `verify` finds nothing wrong and, if `require_clean`, nothing left to do;
+    /// Waits until the layout is stable and `verify` reports no errors and, if `require_clean`, no pending work;
     /// returns how long that took.
     pub async fn converged(&self, require_clean: bool, timeout: Duration) -> Result<Duration> {
         let start = self.env.now();

@@ -88,8 +88,8 @@ impl Dev {
         let dir = dir.map_or_else(name, Path::to_owned);
         let data = dir.join("data");
         std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
-        let (file, fronts) = (dir.join("cluster.json"), data.join("fronts.json"));
-        for stale in [&file, &fronts] {
+        let (file, proxies_file) = (dir.join("cluster.json"), data.join("fronts.json"));
+        for stale in [&file, &proxies_file] {
             // Remove files left by an earlier run, which would be mistaken for this run's output.
             if stale.exists() {
                 std::fs::remove_file(stale)?;
@@ -112,9 +112,9 @@ impl Dev {
         let timeout = START_TIMEOUT * shape.storage.unwrap_or(1).div_ceil(NODES_PER_START_TIMEOUT) as u32;
         let mut dev = Self { child, dir, file, links: None, temporary, reaped: false };
         if shape.links {
-            dev.wait("lists its proxy addresses", timeout, || fronts.exists()).await?;
-            let fronts: Vec<ProxyEndpoint> = serde_json::from_slice(&std::fs::read(&fronts)?)?;
-            dev.links = Some(Links::start(env, &data, &fronts).await?);
+            dev.wait("lists its proxy addresses", timeout, || proxies_file.exists()).await?;
+            let proxies: Vec<ProxyEndpoint> = serde_json::from_slice(&std::fs::read(&proxies_file)?)?;
+            dev.links = Some(Links::start(env, &data, &proxies).await?);
         }
         let file = dev.file.clone();
         dev.wait("is ready", timeout, || Cluster::read(&file).is_ok()).await?;

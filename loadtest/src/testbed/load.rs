@@ -92,7 +92,7 @@ async fn for_each_key<F: Future<Output = ()> + Send + 'static>(
     Ok(())
 }
 
-/// Writes the keys for whose numbers `size` returns a size.
+/// Writes each key with the size `size(index)`, skipping the key if that is `None`.
 pub async fn write_keys(
     ctx: &WorkloadContext,
     keys: &Keys,
@@ -107,7 +107,7 @@ pub async fn write_keys(
     no_failures(ctx)
 }
 
-/// Writes every key once, of the size that `size` gives for its number; returns the bytes and the time.
+/// Writes every key once, with the size `size(index)`. Returns the total bytes and the elapsed time.
 pub async fn fill(
     ctx: &WorkloadContext,
     keys: &Keys,
@@ -132,7 +132,7 @@ pub fn no_failures(ctx: &WorkloadContext) -> Result<()> {
     if failures.is_empty() { Ok(()) } else { bail!("requests failed: {failures:?}") }
 }
 
-/// Deletes the keys whose numbers `is_selected` picks.
+/// Deletes the keys whose index satisfies `is_selected`.
 pub async fn delete_keys(ctx: &WorkloadContext, keys: &Keys, is_selected: fn(u32) -> bool) -> Result<()> {
     for_each_key(ctx, keys, move |ctx, name, index| async move {
         if is_selected(index) {

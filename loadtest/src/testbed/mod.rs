@@ -163,7 +163,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Makes sure that there are `count` gateways and that they serve.
+    /// Fails if there are fewer than `count` gateways. Otherwise waits until they serve requests.
     pub async fn gateways(&self, count: usize) -> Result<()> {
         let available = self.processes.cluster.gateways.len();
         if available < count {

@@ -16,13 +16,13 @@ pub struct Verified {
 /// Reads every key through every gateway, lists them, and checks all reads so far against the history; afterwards
 /// prunes the history. Nothing may be writing meanwhile.
 pub async fn verify(
-    setup: &Testbed,
+    testbed: &Testbed,
     ctx: &WorkloadContext,
     keys: &Keys,
     monotonic: bool,
 ) -> Result<Verified> {
-    for gateway in 0..setup.s3.endpoints() {
-        let pinned = ctx.with_client(setup.s3.pinned(gateway));
+    for gateway in 0..testbed.s3.endpoints() {
+        let pinned = ctx.with_client(testbed.s3.pinned(gateway));
         read_keys(&pinned, keys).await?;
         let violations = check_listing(&pinned, keys.prefix()).await?;
         ctx.violations.lock().extend(violations);

@@ -112,7 +112,7 @@ pub struct WanArgs {
 
 impl WanArgs {
     /// The options of the latency chart.
-    pub(super) fn chart(&self) -> LatencyOptions<'_> {
+    pub(super) fn latency_options(&self) -> LatencyOptions<'_> {
         let pause = Duration::from_millis(self.pause);
         LatencyOptions { calls: self.calls, large: !self.small, only: &self.only, pause }
     }

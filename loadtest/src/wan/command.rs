@@ -42,7 +42,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
             args.workload == Workload::Latency && args.exec.is_none(),
             "only `--workload latency` can be run without packets"
         );
-        return proxy::chart(env, args, &topology).await;
+        return proxy::run_latency(env, args, &topology).await;
     }
     if args.realtime {
         priority::prioritize_process()?;
@@ -53,9 +53,9 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     }
     match args.workload {
         Workload::Accuracy => accuracy::run(env, &emulator, args.seconds).await.map(|_| ()),
-        Workload::Latency => chart(env, args, emulator).await,
-        Workload::Bytes => bytes(env, args, emulator).await,
-        Workload::Transfers => transfer(env, args, emulator).await,
+        Workload::Latency => run_latency(env, args, emulator).await,
+        Workload::Bytes => run_bytes(env, args, emulator).await,
+        Workload::Transfers => run_transfers(env, args, emulator).await,
         Workload::Mixed => run_load(env, args, emulator, Kind::Mixed, &events).await,
         Workload::Backup => run_load(env, args, emulator, Kind::Backup, &events).await,
         Workload::Website => run_load(env, args, emulator, Kind::Website, &events).await,
@@ -67,7 +67,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     }
 }
 
-/// The stores of a session, as seen from the client's host.
+/// The stores to benchmark, each with a client.
 fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
     let subject = |store: &Store| {
         Ok(Subject { name: store.name.clone(), target: store.target(env, 1, Duration::from_mins(2))? })
@@ -76,18 +76,18 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
 }
 
 /// Runs the `bytes` workload, which measures the cross-site traffic of each operation.
-async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
+async fn run_bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
-    let weights = measure_traffic(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
-    let report = session.stop(weights.is_ok()).await?;
-    let report = WanReport { weights: weights?, ..report };
+    let traffic = measure_traffic(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
+    let report = session.stop(traffic.is_ok()).await?;
+    let report = WanReport { weights: traffic?, ..report };
     println!("\n{}", report.traffic_table());
     write(args, &report)
 }
 
 /// Runs the `transfers` workload: uploads, a restore and a node's resync on rate-limited links.
-async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
+async fn run_transfers(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     ensure!(args.events.is_empty(), "the workload transfers stops and starts nodes itself: remove --event");
     let plan = transfers::Plan::new(emulator.topology())?;
     let mut session = Session::start(env, args, emulator, "transfers").await?;
@@ -100,10 +100,10 @@ async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
 }
 
 /// Runs the `latency` workload, which measures each S3 operation on every store.
-async fn chart(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
+async fn run_latency(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "latency").await?;
     let subjects = subjects(env, &session)?;
-    let operations = measure(env, &subjects, &args.chart()).await;
+    let operations = measure(env, &subjects, &args.latency_options()).await;
     let report = session.stop(operations.is_ok()).await?;
     let report = WanReport { operations: operations?, ..report };
     println!("\nR, one round trip to the second-nearest zone: {:.1} ms (mean)", report.round_trip_ms);

@@ -23,7 +23,7 @@ use tun_rs::SyncDevice;
 
 /// The longest sleep, which bounds how late a stop or a change is noticed.
 const MAX_SLEEP: Duration = Duration::from_millis(20);
-/// Packets read from a device before the others have their turn.
+/// The maximum number of packets read from one device per poll, so that no device starves the others.
 const READ_BATCH: usize = 32;
 
 struct Shared {
@@ -199,7 +199,7 @@ fn forward_packets(shared: &Shared, env: &Env, topology: &Topology, devices: &[S
         let ready: Vec<bool> = polls.iter().map(|poll| !poll.revents().is_empty()).collect();
         for (from, device) in devices.iter().enumerate().filter(|(from, _)| ready[*from]) {
             for _ in 0..READ_BATCH {
-                // Ends when the device has nothing more; a device that is down gives errors until it is up.
+                // A read error means that the device is drained, or is not up yet.
                 let Ok(length) = rustix::io::read(device, &mut buffer[..]) else { break };
                 if let Some(info) = packet_info(from, &buffer[..length], |address| topology.host_at(address))
                 {

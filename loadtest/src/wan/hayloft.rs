@@ -54,23 +54,23 @@ pub(super) fn socket_address(host: usize, port: u16) -> String {
 
 /// The hosts that have `role`, starting with the hosts in the client's zone.
 pub(super) fn nearest_first(topology: &Topology, role: HostRole) -> Vec<usize> {
-    let home = &topology.hosts[topology.client()].zone;
+    let client_zone = &topology.hosts[topology.client()].zone;
     let (near, far): (Vec<_>, Vec<_>) =
-        topology.with_role(role).into_iter().partition(|host| topology.hosts[*host].zone == *home);
+        topology.with_role(role).into_iter().partition(|host| topology.hosts[*host].zone == *client_zone);
     [near, far].concat()
 }
 
-fn roster_file(home: &Path, role: Role) -> PathBuf {
-    home.join(format!("{}.roster", role.name()))
+fn roster_file(host_dir: &Path, role: Role) -> PathBuf {
+    host_dir.join(format!("{}.roster", role.name()))
 }
 
-/// The configuration lines with the cluster credentials of the daemon in `home`.
-fn credentials(home: &Path, role: Role, is_encrypted: bool) -> String {
-    let roster = format!("roster_file = {}", quote(&roster_file(home, role)));
+/// The configuration lines with the cluster credentials of the daemon in `host_dir`.
+fn credentials(host_dir: &Path, role: Role, is_encrypted: bool) -> String {
+    let roster = format!("roster_file = {}", quote(&roster_file(host_dir, role)));
     match role {
-        _ if !is_encrypted => format!("rpc_secret_file = {}", quote(&home.with_file_name("rpc_secret"))),
+        _ if !is_encrypted => format!("rpc_secret_file = {}", quote(&host_dir.with_file_name("rpc_secret"))),
         Role::Storage => roster,
-        Role::Gateway => format!("{roster}\nidentity_file = {}", quote(&home.join(GATEWAY_KEY))),
+        Role::Gateway => format!("{roster}\nidentity_file = {}", quote(&host_dir.join(GATEWAY_KEY))),
     }
 }
 
@@ -83,24 +83,24 @@ fn write_rosters(env: &Env, topology: &Topology, dir: &Path, nodes: &BTreeMap<us
         files.push(roster_file(&dir.join(name), Role::Storage));
     }
     for host in topology.with_role(HostRole::Gateway) {
-        let (spec, home) = (&topology.hosts[host], dir.join(&topology.hosts[host].name));
-        let id = Identity::load_or_create(&home.join(GATEWAY_KEY))?.id();
+        let (spec, host_dir) = (&topology.hosts[host], dir.join(&topology.hosts[host].name));
+        let id = Identity::load_or_create(&host_dir.join(GATEWAY_KEY))?.id();
         enrolment.add(&spec.name, &spec.zone, Role::Gateway, id)?;
-        files.push(roster_file(&home, Role::Gateway));
+        files.push(roster_file(&host_dir, Role::Gateway));
     }
     files.iter().try_for_each(|file| enrolment.save(file))
 }
 
 /// Configuration of the storage node on `host`.
 fn storage_config(topology: &Topology, host: usize, dir: &Path, is_encrypted: bool) -> String {
-    let home = dir.join(&topology.hosts[host].name);
+    let host_dir = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter().filter(|peer| *peer != host);
     let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", socket_address(peer, RPC_PORT))).collect();
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = writeln!(text, "metadata_dir = {}", quote(&home.join("meta")));
-    let _ = writeln!(text, "data_dir = {}", quote(&home.join("data")));
-    let _ = writeln!(text, "{}", credentials(&home, Role::Storage, is_encrypted));
+    let _ = writeln!(text, "metadata_dir = {}", quote(&host_dir.join("meta")));
+    let _ = writeln!(text, "data_dir = {}", quote(&host_dir.join("data")));
+    let _ = writeln!(text, "{}", credentials(&host_dir, Role::Storage, is_encrypted));
     let _ = writeln!(text, "rpc_bind_addr = \"{}\"", socket_address(host, RPC_PORT));
     let _ = writeln!(text, "rpc_public_addr = \"{}\"", socket_address(host, RPC_PORT));
     let _ = writeln!(text, "bootstrap_peers = [{}]", peers.join(", "));
@@ -116,13 +116,13 @@ fn gateway_config(
     clients: usize,
     is_encrypted: bool,
 ) -> String {
-    let home = dir.join(&topology.hosts[host].name);
+    let host_dir = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter();
     let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", socket_address(peer, RPC_PORT))).collect();
     let mut text = String::new();
     let _ = writeln!(text, "zone = \"{}\"", topology.hosts[host].zone);
     let _ = writeln!(text, "storage_peers = [{}]", peers.join(", "));
-    let _ = writeln!(text, "{}", credentials(&home, Role::Gateway, is_encrypted));
+    let _ = writeln!(text, "{}", credentials(&host_dir, Role::Gateway, is_encrypted));
     let _ = writeln!(text, "\n[s3_api]\napi_bind_addr = \"{}\"", socket_address(host, S3_PORT));
     let _ = writeln!(text, "s3_region = \"{REGION}\"");
     let _ = writeln!(text, "\n[k2v_api]\napi_bind_addr = \"{}\"", socket_address(host, K2V_PORT));
@@ -148,27 +148,27 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
     let (mut daemons, mut nodes) = (Vec::new(), BTreeMap::new());
     for host in topology.with_role(HostRole::Storage) {
         let spec = &topology.hosts[host];
-        let home = dir.join(&spec.name);
-        std::fs::create_dir_all(&home)?;
-        let config = home.join("storage.toml");
+        let host_dir = dir.join(&spec.name);
+        std::fs::create_dir_all(&host_dir)?;
+        let config = host_dir.join("storage.toml");
         write_private(&config, &(storage_config(topology, host, dir, is_encrypted) + setup.storage_toml))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let mut command = std::process::Command::new(&storage);
         command.args(&arguments).arg("--print-node-id");
         let id = output(command).await?.trim().to_owned();
-        nodes.insert(host, Node { id, zone: spec.zone.clone(), data: home.join("data") });
-        let log = home.join("storage.log");
+        nodes.insert(host, Node { id, zone: spec.zone.clone(), data: host_dir.join("data") });
+        let log = host_dir.join("storage.log");
         let daemon = Daemon::new(format!("storage {}", spec.name), &storage, arguments, log);
         daemons.push(daemon.on(host, emulator.command_prefix(host)));
     }
     let gateways = nearest_first(topology, HostRole::Gateway);
     for &host in &gateways {
-        let home = dir.join(&topology.hosts[host].name);
-        std::fs::create_dir_all(&home)?;
-        let config = home.join("gateway.toml");
+        let host_dir = dir.join(&topology.hosts[host].name);
+        std::fs::create_dir_all(&host_dir)?;
+        let config = host_dir.join("gateway.toml");
         write_private(&config, &gateway_config(topology, host, dir, setup.clients, is_encrypted))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
-        let (name, log) = (format!("gateway {}", topology.hosts[host].name), home.join("gateway.log"));
+        let (name, log) = (format!("gateway {}", topology.hosts[host].name), host_dir.join("gateway.log"));
         daemons.push(Daemon::new(name, &gateway, arguments, log).on(host, emulator.command_prefix(host)));
     }
     if is_encrypted {

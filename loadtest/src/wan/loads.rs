@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the network to settle between two stores.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Runs the load of `kind` on each store, and adds the outcome to the report. Returns whether Hayloft passed the checks for the events.
+/// Runs the load of `kind` on each store, and adds the outcome to the report. Returns whether Hayloft passed [`load::evaluate`].
 pub(super) async fn run(
     env: &Env,
     args: &WanArgs,
@@ -52,7 +52,7 @@ pub(super) async fn run(
             load::fill(&target.preferring(0), &work).await?;
             println!("{name}: load for {} s ({pace})", args.seconds);
             let (samples, errors, marks) =
-                play(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref())).await?;
+                run_with_events(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref())).await?;
             let mut run = load::summary(&samples, plan.measured)?;
             let (verdicts, checks_passed) = load::evaluate(&samples, &marks, plan.measured)?;
             for line in &verdicts {
@@ -79,7 +79,7 @@ const LONG_EVENT_SECS: f64 = 1.0;
 type Outcome = (Vec<Sample>, BTreeMap<String, u64>, Vec<Mark>);
 
 /// Runs the load and the events concurrently.
-async fn play(
+async fn run_with_events(
     session: &mut Session,
     store: usize,
     target: &Target,

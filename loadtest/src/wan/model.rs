@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-/// The number of tracked flows above which those without packets in flight are pruned.
+/// Flows without packets in flight are pruned when this many flows are tracked.
 const MAX_TRACKED_FLOWS: usize = 4096;
 /// The interval between the random values that smooth jitter interpolates.
 const JITTER_PERIOD: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Renders a run as one self-contained HTML page. Pure.
+//! Renders a run as one self-contained HTML page.
 
 use super::result::{Link, Transfer, WanReport};
 use crate::report::chart::{Bar, COLOURS, Frame, Group, Line, bars, escape, lines, short};
@@ -95,7 +95,7 @@ fn facts(html: &mut String, report: &WanReport) {
 fn latency(html: &mut String, report: &WanReport, stores: &[String]) {
     let round_trip = report.round_trip_ms;
     let all = report.operations.iter().flat_map(|entry| entry.stores.values());
-    let highest = all.map(|bars| bars.max_ms).fold(1.0, f64::max);
+    let highest = all.map(|stats| stats.max_ms).fold(1.0, f64::max);
     let top = if round_trip > 0.0 { (round_trip * CHART_MAX_ROUND_TRIPS).min(highest) } else { highest };
     let group = |operation: &Operation| Group {
         name: operation.name.clone(),
@@ -103,8 +103,8 @@ fn latency(html: &mut String, report: &WanReport, stores: &[String]) {
             .iter()
             .enumerate()
             .filter_map(|(series, store)| {
-                let bars = operation.stores.get(store).filter(|bars| bars.calls > 0)?;
-                let (min, mean, p99, max) = (bars.min_ms, bars.mean_ms, bars.p99_ms, bars.max_ms);
+                let stats = operation.stores.get(store).filter(|stats| stats.calls > 0)?;
+                let (min, mean, p99, max) = (stats.min_ms, stats.mean_ms, stats.p99_ms, stats.max_ms);
                 Some(Bar { series, min, mean, p99, max })
             })
             .collect(),
@@ -155,14 +155,14 @@ fn latency_table(html: &mut String, report: &WanReport, stores: &[String]) {
     for operation in &report.operations {
         let _ = write!(html, "<tr><td>{}<td>{} R", escape(&operation.name), short(operation.budget));
         for store in stores {
-            let Some(bars) = operation.stores.get(store).filter(|bars| bars.calls > 0) else {
+            let Some(stats) = operation.stores.get(store).filter(|stats| stats.calls > 0) else {
                 *html += "<td colspan=7>no call succeeded";
                 continue;
             };
-            for value in [bars.min_ms, bars.mean_ms, bars.p50_ms, bars.p99_ms, bars.max_ms] {
+            for value in [stats.min_ms, stats.mean_ms, stats.p50_ms, stats.p99_ms, stats.max_ms] {
                 let _ = write!(html, "<td>{}", short(value));
             }
-            for value in [bars.mean_ms, bars.p99_ms] {
+            for value in [stats.mean_ms, stats.p99_ms] {
                 if report.round_trip_ms > 0.0 {
                     let _ = write!(html, "<td>{:.2}", value / report.round_trip_ms);
                 } else {
@@ -181,11 +181,11 @@ fn traffic_table(html: &mut String, report: &WanReport) {
     *html += "<h2>Bytes between sites</h2><p class=dim>For one call, including packet headers and acknowledgements, compared \
               with the minimum payload that remote replicas require.</p><table><tr><th>operation<th>store<th>bytes a \
               call<th>minimum<th>ratio";
-    for weight in &report.weights {
-        let (operation, store) = (escape(&weight.operation), escape(&weight.store));
+    for traffic in &report.weights {
+        let (operation, store) = (escape(&traffic.operation), escape(&traffic.store));
         let _ =
-            write!(html, "<tr><td>{operation}<td>{store}<td>{:.0}<td>{}<td>", weight.bytes, weight.needed);
-        if let Some(ratio) = weight.ratio() {
+            write!(html, "<tr><td>{operation}<td>{store}<td>{:.0}<td>{}<td>", traffic.bytes, traffic.needed);
+        if let Some(ratio) = traffic.ratio() {
             let _ = write!(html, "{ratio:.2}");
         }
     }
@@ -253,9 +253,9 @@ fn load(html: &mut String, run: &Run, series: usize) {
         );
     }
     *html += "<table><tr><th>ms<th>calls<th>failed<th>p50<th>p90<th>p99<th>max";
-    for (name, bars) in &run.operations {
-        let _ = write!(html, "<tr><td>{}<td>{}<td>{}", escape(name), bars.calls, bars.errors);
-        for value in [bars.p50_ms, bars.p90_ms, bars.p99_ms, bars.max_ms] {
+    for (name, stats) in &run.operations {
+        let _ = write!(html, "<tr><td>{}<td>{}<td>{}", escape(name), stats.calls, stats.errors);
+        for value in [stats.p50_ms, stats.p90_ms, stats.p99_ms, stats.max_ms] {
             let _ = write!(html, "<td>{}", short(value));
         }
     }

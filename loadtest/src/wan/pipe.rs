@@ -1,4 +1,4 @@
-//! A rate-limited link with a bounded queue: a host's uplink or downlink. Pure.
+//! A rate-limited link with a bounded queue: a host's uplink or downlink.
 //!
 //! Bytes leave in order at the link's rate. A packet that would wait too long is dropped (tail drop). An unlimited link adds no delay.
 

@@ -14,7 +14,7 @@ fn chrt(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Gives the calling thread real-time priority over the rest of the run.
+/// Gives the calling thread a higher real-time priority than [`prioritize_process`] gives the other threads.
 pub(super) fn prioritize_thread() -> Result<()> {
     let thread = Pid::as_raw(Some(rustix::thread::gettid())).to_string();
     chrt(&["--fifo", "--pid", "20", &thread])

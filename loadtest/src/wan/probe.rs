@@ -122,7 +122,7 @@ pub(super) async fn sink(env: &Env, address: &str) -> Result<()> {
     }
 }
 
-/// Sends to a [`sink`] over `streams` connections for `time`; returns bytes a second that arrived.
+/// Sends to a [`sink`] over `streams` connections for `time`; returns the throughput in bytes per second.
 pub(super) async fn measure_throughput(
     env: &Env,
     target: &str,

@@ -1,7 +1,7 @@
 //! The fallback for machines that cannot emulate packets: runs the latency benchmark through TCP proxies that delay the traffic between daemons.
 //!
-//! Needs neither root nor TUN devices. `hayloft dev` runs the cluster on loopback, and `cluster::Links` holds every byte
-//! between daemons for the delay of their zones. Reports note that this is less accurate than packet emulation: it has no slow start, loss, jitter,
+//! Needs neither root nor TUN devices. `hayloft dev` runs the cluster on loopback, and `cluster::Links` delays all traffic
+//! between daemons by the inter-zone latency. Reports note that this is less accurate than packet emulation: it has no slow start, loss, jitter,
 //! rate limits or connection cost. It does not support other stores.
 
 use super::args::{WanArgs, write};
@@ -20,8 +20,8 @@ const LABEL: &str = "TCP proxy between processes, no packets";
 /// Longest wait for the cluster to serve.
 const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Runs the latency chart of Hayloft in this mode.
-pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Result<()> {
+/// Runs the `latency` workload against Hayloft through the proxies.
+pub(super) async fn run_latency(env: &Env, args: &WanArgs, topology: &Topology) -> Result<()> {
     ensure!(args.peers.is_empty(), "--peer needs the packet-level network (root, /dev/net/tun, ip)");
     let zones = topology.zones();
     let client_zone = &topology.hosts[topology.client()].zone;
@@ -62,7 +62,7 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
     bed.healthy().await?;
     let target = Target { env: env.clone(), s3: bed.s3.pinned(0), k2v: None };
     let subjects = [Subject { name: "hayloft".into(), target }];
-    let operations = measure(env, &subjects, &args.chart()).await;
+    let operations = measure(env, &subjects, &args.latency_options()).await;
     let operations = bed.finish_with(operations).await?;
     let report = WanReport {
         load_average: [header.load_average[0], load_average()],

@@ -36,6 +36,7 @@ pub struct WanReport {
     pub lateness: Lateness,
     #[serde(default)]
     pub operations: Vec<Operation>,
+    /// The cross-site traffic of each operation.
     #[serde(default)]
     pub weights: Vec<OperationTraffic>,
     #[serde(default)]
@@ -102,7 +103,7 @@ pub struct Link {
     pub counter: Counter,
 }
 
-/// What a daemon used during the workload.
+/// A daemon's CPU and memory usage during the workload.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ProcessUse {
     pub store: String,
@@ -119,7 +120,7 @@ impl WanReport {
         let all = self.operations.iter().flat_map(|entry| entry.stores.keys());
         let all = all.chain(self.transfers.iter().map(|transfer| &transfer.store));
         let all = all.chain(self.runs.iter().map(|run| &run.store));
-        for name in all.chain(self.weights.iter().map(|weight| &weight.store)) {
+        for name in all.chain(self.weights.iter().map(|traffic| &traffic.store)) {
             if !names.contains(name) {
                 names.push(name.clone());
             }
@@ -145,10 +146,10 @@ impl WanReport {
             let mut row = vec![operation.name.clone(), format!("{} R", operation.budget)];
             for store in &stores {
                 match operation.stores.get(store) {
-                    Some(bars) if bars.calls > 0 => {
-                        let latencies = [bars.min_ms, bars.mean_ms, bars.p50_ms, bars.p99_ms, bars.max_ms];
+                    Some(stats) if stats.calls > 0 => {
+                        let latencies = [stats.min_ms, stats.mean_ms, stats.p50_ms, stats.p99_ms, stats.max_ms];
                         row.extend(latencies.map(ms));
-                        row.extend([ratio(bars.mean_ms), ratio(bars.p99_ms)]);
+                        row.extend([ratio(stats.mean_ms), ratio(stats.p99_ms)]);
                     }
                     _ => row.extend(std::iter::repeat_n("-".to_owned(), 7)),
                 }
@@ -162,9 +163,9 @@ impl WanReport {
     pub fn traffic_table(&self) -> Table {
         let headers = ["store", "operation", "bytes per call", "minimum payload", "ratio"];
         let mut table = Table::new(headers.map(str::to_owned));
-        for weight in &self.weights {
-            let ratio = weight.ratio().map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
-            let OperationTraffic { store, operation, bytes, needed } = weight.clone();
+        for traffic in &self.weights {
+            let ratio = traffic.ratio().map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
+            let OperationTraffic { store, operation, bytes, needed } = traffic.clone();
             table.row(vec![store, operation, format!("{bytes:.0}"), needed.to_string(), ratio]);
         }
         table
@@ -179,7 +180,7 @@ impl WanReport {
         table
     }
 
-    /// Loads, for the terminal.
+    /// A table of each load test's throughput and latency.
     pub fn runs_table(&self) -> Table {
         let run_headers = ["store", "workload", "pace", "op/s", "MB/s"];
         let operation_headers = ["operation", "calls", "p50", "p90", "p99", "max", "retried", "failed"];
@@ -192,10 +193,10 @@ impl WanReport {
                 format!("{:.1}", run.ops_per_second),
                 format!("{:.1}", run.mb_per_second),
             ];
-            for (name, bars) in &run.operations {
+            for (name, stats) in &run.operations {
                 let mut row = std::mem::replace(&mut first, vec![String::new(); 5]);
-                row.extend([name.clone(), bars.calls.to_string()]);
-                row.extend([bars.p50_ms, bars.p90_ms, bars.p99_ms, bars.max_ms].map(ms));
+                row.extend([name.clone(), stats.calls.to_string()]);
+                row.extend([stats.p50_ms, stats.p90_ms, stats.p99_ms, stats.max_ms].map(ms));
                 row.extend([run.retried.to_string(), run.failed.to_string()]);
                 table.row(row);
             }
@@ -211,7 +212,7 @@ mod tests {
     use hdrhistogram::Histogram;
 
     #[test]
-    fn only_a_transfer_without_failures_has_a_share_of_the_link() {
+    fn only_a_transfer_without_failures_shows_link_utilization() {
         let mut transfer =
             Transfer { payload: 900, seconds: 10.0, capacity: 100.0, sent: 990, ..Transfer::default() };
         assert_eq!(transfer.cells()[5..], ["0", "90 %", "1.10"]);
@@ -225,9 +226,9 @@ mod tests {
         for micros in [90_000, 100_000, 120_000] {
             histogram.record(micros).unwrap();
         }
-        let bars = LatencyStats::of(&histogram);
-        assert_eq!(bars.calls, 3);
-        let stores = BTreeMap::from([("a".to_owned(), bars.clone()), ("hayloft".to_owned(), bars)]);
+        let stats = LatencyStats::of(&histogram);
+        assert_eq!(stats.calls, 3);
+        let stores = BTreeMap::from([("a".to_owned(), stats.clone()), ("hayloft".to_owned(), stats)]);
         let operation = Operation { name: "GetObject".into(), budget: 1.0, stores };
         let report = WanReport {
             format: FORMAT,

@@ -6,11 +6,11 @@
 //! 10s cut dc2            no packet in or out of dc2
 //! 10s cut dc1 dc2        none between the two
 //! 10s cut dc1>dc2        none from dc1 to dc2; the other direction still works
-//! 70s heal dc2           as in the topology again (also after slow)
+//! 70s heal dc2           undo cut and slow for dc2
 //! 10s slow dc1 dc2 300ms every round trip between the two takes 300 ms longer
 //! 10s kill dc2a          SIGKILL of the daemons on the host
 //! 30s start dc2a         start what was killed
-//! 10s upgrade dc2        end the daemons of one host after the other and start them again; `all` for every host
+//! 10s upgrade dc2        rolling restart, one host at a time; `all` for every host
 //! 10s lose-disk dc2a     delete the data under the running storage node
 //! 10s retire dc2b        take the storage node out of the layout
 //! 60s admit dc2b         add it to the layout again
@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The action of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing passes in these directions (from, to).
+    /// Drops all packets in these directions (from, to).
     Cut(Vec<(usize, usize)>),
     /// Restores these directions to the topology's settings.
     Heal(Vec<(usize, usize)>),
@@ -33,7 +33,7 @@ pub enum Action {
     Kill(Vec<usize>),
     /// The daemons on these hosts are started again.
     Start(Vec<usize>),
-    /// The daemons are ended and started again, host by host.
+    /// A rolling restart of the daemons on these hosts.
     Upgrade(Vec<usize>),
     /// The storage nodes on these hosts lose their data.
     LoseDisk(Vec<usize>),
@@ -43,7 +43,6 @@ pub enum Action {
     Admit(Vec<usize>),
 }
 
-/// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// When the event happens, counted from the end of the warm-up.
@@ -153,7 +152,7 @@ mod tests {
         let pairs = vec![(0, 1), (1, 0), (1, 2), (1, 3), (2, 1), (3, 1)];
         assert_eq!(events[1].action, Action::Cut(pairs.clone()));
         assert_eq!(events[2].action, Action::Heal(pairs));
-        // One direction only, and half of the round trip each way.
+        // The 300 ms are a round-trip delay, so the one selected direction gets half.
         assert_eq!(events[0].action, Action::Slow(vec![(0, 1), (3, 1)], Duration::from_millis(150)));
         assert_eq!(events[1].text, "cut home2");
     }

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 /// The number of pings with which a report's round trips are measured.
 const PING_COUNT: usize = 50;
 
-/// A network with stores on it.
+/// An emulated network and the object stores under test.
 pub(super) struct Session {
     pub(super) emulator: Emulator,
     pub(super) stores: Vec<Store>,
@@ -57,7 +57,7 @@ pub(super) fn report_header(
     })
 }
 
-fn settings(topology: &Topology) -> String {
+fn describe_tcp_settings(topology: &Topology) -> String {
     let sysctls = topology.sysctl.iter().map(|(name, value)| format!("{name} = {value}"));
     std::iter::once(topology.congestion.clone()).chain(sysctls).collect::<Vec<_>>().join(", ")
 }
@@ -82,7 +82,7 @@ impl Session {
         let nearest = remote_rtts.fold(f64::INFINITY, f64::min);
         let report = WanReport {
             network: "packets".into(),
-            tcp: settings(topology),
+            tcp: describe_tcp_settings(topology),
             round_trip_ms: if nearest.is_finite() { nearest } else { 0.0 },
             paths,
             ..header

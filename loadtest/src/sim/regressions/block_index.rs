@@ -10,7 +10,7 @@ use hayloft_storage::meta::{Batch, Direction, KeyRange, Space, Step};
 use tokio::time::sleep;
 
 /// Stores an object of several blocks, which then exist on node 0 only.
-async fn leave_last_copy(ctx: &SimContext) {
+async fn store_only_copy_on_node_0(ctx: &SimContext) {
     assert!(ctx.put("t", 0, "key", 4 * BLOCK as u64, 0).await);
     sleep(MINUTE).await;
     (1..3).for_each(|host| ctx.world.disk(host, 0).unplug());
@@ -24,7 +24,7 @@ async fn assert_survives(ctx: &SimContext) {
 }
 
 /// Leaves node 0 as an interrupted rebuild or a restored snapshot does: its index lacks a block, and is marked as incomplete.
-fn outdate_index(world: &World) {
+fn crash_with_incomplete_index(world: &World) {
     let (engine, mut batch) = (world.node(0).unwrap().rows.engine.clone(), Batch::new());
     batch.delete(Space::Node, INDEX_KEY);
     let drop_first = engine.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, _| {
@@ -45,13 +45,13 @@ fn a_disk_that_was_unplugged_after_metadata_loss_keeps_its_blocks() {
 
 #[test]
 fn a_known_disk_that_was_unplugged_during_an_index_rebuild_keeps_its_blocks() {
-    start_without_disk(outdate_index);
+    start_without_disk(crash_with_incomplete_index);
 }
 
 fn start_without_disk(stop: fn(&World)) {
     scenario(move |ctx| async move {
         let world = &ctx.world;
-        leave_last_copy(&ctx).await;
+        store_only_copy_on_node_0(&ctx).await;
         stop(world);
         world.disk(0, 0).unplug();
         world.start(0);
@@ -71,8 +71,8 @@ fn start_without_disk(stop: fn(&World)) {
 fn a_start_completes_an_interrupted_rebuild() {
     scenario(|ctx| async move {
         let world = &ctx.world;
-        leave_last_copy(&ctx).await;
-        outdate_index(world);
+        store_only_copy_on_node_0(&ctx).await;
+        crash_with_incomplete_index(world);
         world.start(0);
         assert_survives(&ctx).await;
     });

@@ -27,7 +27,7 @@ const UNCOMMITTED: VersionId = VersionId([1; 16]);
 fn short_age_limit(knobs: &mut Knobs) {
     knobs.workers.uncommitted_age = AGE_LIMIT;
     knobs.workers.takeover_delay = SECOND;
-    // Disable tombstone collection, which would copy a tombstone to the replica that a test wants to lack it.
+    // Disable tombstone collection, which copies tombstones to all replicas. One test needs a replica without the tombstone.
     knobs.workers.tombstone_delay = Duration::from_hours(10);
 }
 
@@ -79,7 +79,7 @@ fn a_postponed_check_does_not_count_as_a_renewal() {
 }
 
 #[test]
-fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
+fn a_timestamp_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
     const HOUR_MICROS: i64 = 3_600_000_000;
     scenario_with(short_age_limit, |ctx| async move {
         let world = &ctx.world;
@@ -94,7 +94,7 @@ fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
 }
 
 #[test]
-fn a_reference_does_not_age_again_because_replicas_disagreed_on_its_version() {
+fn a_references_age_is_not_reset_when_replicas_disagree_on_its_version() {
     scenario_with(short_age_limit, |ctx| async move {
         let world = &ctx.world;
         // The object is inline, so deleting it does not delete the reference.

@@ -14,7 +14,7 @@ use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Clients send their budget of requests within this time, and then begin again if the phase is not over.
+/// The duration of one batch of client requests. Batches repeat until the phase ends.
 const LOAD_PERIOD: Duration = Duration::from_secs(5);
 /// The pause before the idle measurement, in which background deletion and replication can finish.
 const COOL_DOWN: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub(super) async fn run(ctx: &SimContext, idle: Duration) -> Result<IdleCost> {
     Ok(cost)
 }
 
-/// Prints the progress, and fails if a check has found something.
+/// Prints the progress, and fails if a check has found a violation.
 fn finish_phase(world: &World, name: &str) -> Result<()> {
     world.log.event(FAULT, format!("end of phase: {name}"));
     let (usage, (_, sent, _)) = (usage_of("self")?, world.network.digest());

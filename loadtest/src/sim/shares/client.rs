@@ -1,4 +1,4 @@
-//! The clients of `--shares` runs, which test erasure coding and witness nodes. They write few distinct contents in both storage classes, so that
+//! The clients of `--shares` runs, which test erasure coding and witness nodes. They reuse a few payloads in both storage classes, so that
 //! objects share blocks.
 
 use super::holdings;
@@ -15,7 +15,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// The number of contents that are reused across objects. A third of them are compressible.
+/// The number of payloads that are reused across objects. A third of them are compressible.
 const SHARED_CONTENTS: u64 = 6;
 /// The longest range that is read.
 const MAX_RANGE: u64 = 6 << 10;
@@ -48,10 +48,10 @@ impl Client {
     /// The class for the next write. It is never coded while coding is off.
     pub(super) fn class(&mut self) -> StorageClass {
         let coded = self.monitor.world().knobs.shares.as_ref().map_or(0.0, |shares| shares.coded);
-        if self.random.random_bool(coded) { self.coded_if_on() } else { StorageClass::Standard }
+        if self.random.random_bool(coded) { self.coded_if_enabled() } else { StorageClass::Standard }
     }
 
-    pub(super) fn coded_if_on(&self) -> StorageClass {
+    pub(super) fn coded_if_enabled(&self) -> StorageClass {
         let has_coding = self.monitor.layout().is_some_and(|layout| layout.newest().parameters.coding);
         if has_coding { StorageClass::Coded } else { StorageClass::Standard }
     }
@@ -62,7 +62,7 @@ impl Client {
         [block, 2 * block, block + 100, 2 * block - 1][(choice % 4) as usize]
     }
 
-    /// A content that no other object has.
+    /// A payload that no other object has.
     pub(super) fn fresh(&self, key: &str) -> ContentSpec {
         let generation = self.ctx().history.generation();
         ContentSpec::fresh(key, generation, self.len(generation))
@@ -77,7 +77,7 @@ impl Client {
         ContentSpec { origin: ("shared".into(), choice), len: self.len(choice), ..fresh }
     }
 
-    fn announce(&self, is_acknowledged: bool) -> bool {
+    fn announce_if_acknowledged(&self, is_acknowledged: bool) -> bool {
         if is_acknowledged {
             self.monitor.announce(Event::Acknowledgement);
         }
@@ -87,17 +87,17 @@ impl Client {
     pub(super) async fn put(&mut self, key: &str, content: &ContentSpec, class: StorageClass) -> bool {
         let (gateway, ctx) = (self.gateway(), self.ctx().with_class(class));
         let spec = ContentSpec { generation: ctx.history.generation(), ..content.clone() };
-        self.announce(ctx.put_content(&self.actor, gateway, key, spec, 0).await)
+        self.announce_if_acknowledged(ctx.put_content(&self.actor, gateway, key, spec, 0).await)
     }
 
     pub(super) async fn copy(&mut self, from: &str, to: &str, class: StorageClass) {
         let (gateway, ctx) = (self.gateway(), self.ctx().with_class(class));
-        self.announce(ctx.copy(&self.actor, gateway, from, to).await);
+        self.announce_if_acknowledged(ctx.copy(&self.actor, gateway, from, to).await);
     }
 
     async fn upload(&mut self, ctx: &SimContext, key: &str, len: u64) -> bool {
         let is_acknowledged = ctx.multipart(&self.actor, &mut self.random, key, len).await;
-        self.announce(is_acknowledged)
+        self.announce_if_acknowledged(is_acknowledged)
     }
 
     pub(super) async fn delete(&mut self, key: &str) {
@@ -117,7 +117,7 @@ impl Client {
         self.monitor.world().log.event(&self.actor, format!("transition [{key}]: {done:?}"));
     }
 
-    /// Reads `len` bytes from the fraction `at` of an object.
+    /// Reads `len` bytes of an object, starting at `at` times its size.
     async fn read_range(&self, gateway: usize, key: &str, at: f64, len: u64) {
         let name = key.to_owned();
         let read = self.ctx().call_on_bucket(gateway, move |gateway, bucket| async move {
@@ -179,7 +179,7 @@ impl Client {
 
     /// Completes a multipart upload of two parts, which is never overwritten.
     pub(super) async fn upload_large(mut self) {
-        let (class, len) = (self.coded_if_on(), MIN_PART_SIZE + self.len(3));
+        let (class, len) = (self.coded_if_enabled(), MIN_PART_SIZE + self.len(3));
         let ctx = self.ctx().with_class(class);
         if self.upload(&ctx, "kept/large", len).await {
             ctx.tally("shares: uploads of several parts");
@@ -198,7 +198,7 @@ impl Client {
                 self.copy(&from, &key, class).await;
             }
             9..11 => self.delete(&key).await,
-            11..13 if self.coded_if_on() == StorageClass::Coded => self.transition(gateway, &key).await,
+            11..13 if self.coded_if_enabled() == StorageClass::Coded => self.transition(gateway, &key).await,
             13 => {
                 let (ctx, len) = (self.ctx().with_class(class), self.fresh(&key).len);
                 self.upload(&ctx, &key, len).await;

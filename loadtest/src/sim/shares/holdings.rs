@@ -46,7 +46,7 @@ pub(super) fn references(view: &dyn View, bits: u8, block: &Hash) -> anyhow::Res
     Ok(rows.into_iter().filter(|row| !row.deleted).map(|row| row.version).collect())
 }
 
-/// What a node's disks hold of a block. Its index may still name a copy on a disk that was lost.
+/// The share of a block that is on a node's disks. The index may differ, because it can still list a copy on a disk that was lost.
 pub(in crate::sim) fn stored_share(
     world: &World,
     host: HostId,
@@ -74,7 +74,7 @@ pub(super) fn unrecoverable(world: &World) -> anyhow::Result<BTreeSet<Hash>> {
 }
 
 /// The file and the offset of a block's record.
-pub(super) fn record_place(block: &Hash, location: &Location) -> (String, u64) {
+pub(super) fn record_path_and_offset(block: &Hash, location: &Location) -> (String, u64) {
     match location.place {
         DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
         DiskAddress::Plain => (plain_path(block).1, 0),
@@ -83,7 +83,7 @@ pub(super) fn record_place(block: &Hash, location: &Location) -> (String, u64) {
 
 /// The payload of a record. `None` if this disk has no intact record at that location.
 pub(super) fn read_record(disk: &MemoryDisk, block: &Hash, location: &Location) -> io::Result<Option<Bytes>> {
-    let (path, offset) = record_place(block, location);
+    let (path, offset) = record_path_and_offset(block, location);
     let file = match disk.open(&path, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -116,7 +116,7 @@ pub(in crate::sim) fn stored(
     (share, None)
 }
 
-/// What `host`, a member of the block's replica set in `layout`, holds of `block`.
+/// What `host`, a member of the block's replica set in `layout`, stores of `block`. `is_excused` exempts a node that has lost data.
 pub(super) fn holder(
     world: &World,
     layout: &Layout,

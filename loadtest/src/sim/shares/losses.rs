@@ -1,7 +1,7 @@
 //! Injects the single data loss of a `--shares` round: it either destroys a whole zone, or damages the data of one node.
 
 use super::client::Client;
-use super::holdings::{location, read_record, record_place};
+use super::holdings::{location, read_record, record_path_and_offset};
 use super::monitor::{Event, Monitor};
 use super::operator;
 use super::races::TRIM_TIMEOUT;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How long to wait for each event of a trigger.
+/// How long to wait for an event that triggers the zone's destruction.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The key prefix of the objects that are written while waiting for the event that triggers the zone's destruction.
 const KEY_PREFIX: &str = "last";
@@ -33,7 +33,7 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let world = monitor.world();
     let random = &mut world.rng("destruction");
     // A layout change has three phases. Pick the one after which the zone is destroyed.
-    let (resets, phases) = (random.random_bool(0.7), random.random_range(1..=3));
+    let (resets_connections, phases) = (random.random_bool(0.7), random.random_range(1..=3));
     let is_over = AtomicBool::new(false);
     let destroy = async {
         let moment = match await_trigger(monitor, knobs.trigger, phases).await {
@@ -49,7 +49,7 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
         monitor.ctx.tally(&format!("shares: zones destroyed {moment}"));
         monitor.ledger.lose_zone(&victims);
         for host in victims {
-            world.crash(host, resets, 0);
+            world.crash(host, resets_connections, 0);
             world.set_host_status(host, HostStatus::Gone);
         }
         monitor.check_all();
@@ -63,7 +63,7 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let write = async {
         let mut client = Client::new(monitor, "last");
         while !is_over.load(Ordering::Relaxed) {
-            let (content, class) = (client.fresh(KEY_PREFIX), client.coded_if_on());
+            let (content, class) = (client.fresh(KEY_PREFIX), client.coded_if_enabled());
             client.put(&format!("{KEY_PREFIX}/{}", content.generation), &content, class).await;
             tokio::time::sleep(WRITE_INTERVAL).await;
         }
@@ -155,11 +155,11 @@ fn restore(world: &World, host: HostId, snapshot: &dyn View) -> Result<(), MetaE
     disk.open()?.commit(batch, true)
 }
 
-/// Flips a bit in what a node stores of a block. Returns false if it stores nothing.
+/// Flips a bit in a node's copy or fragment of a block. Returns false if the node has neither.
 fn bit_rot(world: &World, random: &mut StdRng, host: HostId, block: &Hash) -> bool {
     let Some(view) = world.metadata_view(host) else { return false };
     let Ok(Some(location)) = location(&*view, block) else { return false };
-    let (path, offset) = record_place(block, &location);
+    let (path, offset) = record_path_and_offset(block, &location);
     (0..world.knobs.disks).map(|disk| world.disk(host, disk)).any(|disk| {
         let Ok(Some(stored)) = read_record(&disk, block, &location) else { return false };
         let byte = offset + (HEADER + random.random_range(0..stored.len())) as u64;

@@ -139,8 +139,8 @@ async fn start_scrub(monitor: &Monitor) {
 /// Runs each node's built-in verification. It may report only the missing blocks of failed writes.
 async fn verify_nodes(monitor: &Monitor) {
     let world = monitor.world();
-    let excused: Vec<String> = monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();
-    let is_excused = |sample: &&String| excused.iter().any(|block| sample.contains(block));
+    let expected_missing: Vec<String> = monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();
+    let is_expected = |sample: &&String| expected_missing.iter().any(|block| sample.contains(block));
     let nodes: Vec<_> =
         world.storage_hosts().filter_map(|host| Some((host, world.background(host)?))).collect();
     for (_, background) in &nodes {
@@ -155,7 +155,7 @@ async fn verify_nodes(monitor: &Monitor) {
         if findings.running {
             world.fail_run(format!("verify does not finish on {}", world.name(host)));
         } else if findings.wrong.values().sum::<u64>()
-            > findings.samples.iter().filter(is_excused).count() as u64
+            > findings.samples.iter().filter(is_expected).count() as u64
         {
             world.fail_run(format!("verify on {} reports {:?}", world.name(host), findings.samples));
         }

@@ -29,7 +29,7 @@ use tokio::sync::broadcast;
 /// How often the nodes are polled for layout changes and restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The capacity of the event channel. A listener that lags further behind misses events.
-const BACKLOG: usize = 64;
+const EVENT_BUFFER: usize = 64;
 
 /// A moment after which a fault is most likely to do harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Monitor {
             ledger: Ledger::new(1),
             state: Arc::default(),
             keys: Arc::default(),
-            events: broadcast::channel(BACKLOG).0,
+            events: broadcast::channel(EVENT_BUFFER).0,
         };
         let this = monitor.clone();
         ctx.world.on_commit(move |commit| this.report(this.observe(commit)));

@@ -233,7 +233,7 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
     if !active.is_changing() {
         return Ok(());
     }
-    let is_awaited = |host: HostId| {
+    let needs_skip = |host: HostId| {
         let id = world.id(host);
         let was_member = active.old.as_ref().is_some_and(|old| old.roles.contains_key(&id));
         let is_skippable = active.current.roles.contains_key(&id) || (may_skip && was_member);
@@ -241,7 +241,7 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
     };
     // Skip destroyed nodes in an earlier layout change that still includes them, because the replacement is queued behind it. The replacement itself
     // must finish without a skip, unless `may_skip` is set.
-    if world.storage_hosts().any(is_awaited) {
+    if world.storage_hosts().any(needs_skip) {
         let skipped = skip_dead(&daemon, active.current.version, may_skip).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
         if may_skip {

@@ -26,7 +26,7 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
     let world = monitor.world();
     while world.log.now() + Duration::from_secs(3) < until {
         tokio::time::sleep(millis(&mut client.random, 100..1_000)).await;
-        let (content, class) = (client.fresh(SOURCE_KEY), client.coded_if_on());
+        let (content, class) = (client.fresh(SOURCE_KEY), client.coded_if_enabled());
         if !client.put(SOURCE_KEY, &content, class).await {
             continue;
         }

@@ -27,7 +27,7 @@ impl Storage {
     }
 }
 
-/// An empty disk. Every other one uses preallocation, as a hard disk does, unless its segments would take too much memory.
+/// An empty disk. Every second disk uses preallocation, as a hard disk does, unless its segments would take too much memory.
 fn new_disk(number: usize, host: HostId, knobs: &Knobs) -> disk::MemoryDisk {
     let disk = disk::MemoryDisk::new(format!("disk{number}"));
     disk.set_preallocation((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
@@ -58,7 +58,7 @@ impl World {
         self.state.lock().storage[host].losses.has_lost_blocks = true;
     }
 
-    /// Erases the metadata of a node that is down, and the mirror from which it would restore it.
+    /// Erases the metadata of a node that is down, and the metadata mirror (the backup on its data disks).
     pub(in crate::sim) fn wipe_metadata_and_mirror(&self, host: HostId) {
         let storage = &mut self.state.lock().storage[host];
         storage.metadata.wipe();
@@ -81,7 +81,7 @@ impl World {
         self.state.lock().storage[host].metadata.clone()
     }
 
-    /// Puts an empty disk in the place of one; the node must be down.
+    /// Replaces a data disk with an empty disk. The node must be down.
     pub(in crate::sim) fn new_disk(&self, host: HostId, disk: usize) {
         self.record_lost_disk(host, disk);
         let mut state = self.state.lock();

@@ -157,6 +157,7 @@ pub(super) struct World {
     pub(super) tester: Env,
     /// Forges the rows in a dishonest node's replies. Unused in runs without such a node.
     pub(super) forger: Forger,
+    /// Falsifies the messages of dishonest members.
     pub(super) lies: Lies,
     pub(super) time_bounds: TimeBounds,
     seed: u64,
@@ -331,7 +332,7 @@ impl World {
         self.storage_hosts().filter(|bridge| *bridge != host && ids.contains(&self.id(*bridge))).collect()
     }
 
-    /// Starts a task of the tester that the end of a round waits for.
+    /// Spawns a task on the test driver. The round does not end until the task has finished.
     pub(super) fn spawn_round_task(
         &self,
         name: &'static str,
@@ -377,12 +378,11 @@ impl World {
         self.state.lock().faults.push(what);
     }
 
-    /// The recorded violations.
     pub(super) fn violations(&self) -> Vec<String> {
         [self.state.lock().faults.clone(), self.time_bounds.violations(), self.lies.violations()].concat()
     }
 
-    /// Makes a host's wall clock wrong by this many microseconds.
+    /// Sets a host's clock skew, in microseconds.
     pub(super) fn set_clock(&self, host: HostId, offset: i64) {
         self.state.lock().hosts[host].clock.set_offset(offset);
     }

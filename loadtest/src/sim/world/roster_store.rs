@@ -36,7 +36,7 @@ struct State {
     content: Option<Vec<u8>>,
     fault: Option<WriteFault>,
     observers: Vec<Observer>,
-    /// The number of the last save that began, and of the last that reached the file.
+    /// The sequence numbers of the last save that started and the last save that was written.
     started: u64,
     written: u64,
 }

@@ -1,4 +1,4 @@
-//! The credentials of the simulated hosts: their keys, the secret, the recovery key and the first roster.
+//! The credentials of the simulated hosts: their keys, the shared secret, the recovery key and the initial roster (the signed member list).
 
 use super::{HostStatus, Promise, RosterDisk, World};
 use crate::sim::knobs::{Signatures, rng};

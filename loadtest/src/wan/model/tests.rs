@@ -156,7 +156,7 @@ proptest! {
             let (start, flow) = sent[index as usize];
             prop_assert!(at >= before && newest[flow as usize] < Some(index));
             let travelled = at.saturating_sub(start);
-            // A packet may have to wait for one before it, which is at most twice the jitter behind.
+            // Waiting behind an earlier packet of the flow cannot exceed the bound, because that packet has the same maximum delay.
             prop_assert!(travelled >= MS(20 - jitter) && travelled <= MS(20 + jitter) , "{travelled:?}");
             (before, newest[flow as usize]) = (at, Some(index));
         }
