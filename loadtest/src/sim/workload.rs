@@ -1,5 +1,5 @@
-//! The object workload: requests on a few shared keys, drawn with the seed's weights. The request count is capped, because requests dominate the cost of
-//! a run, and many short runs find more bugs than a few long ones.
+//! The object workload: requests on a few shared keys, drawn with the seed's weights. The request count is capped, because requests dominate the
+//! cost of a run, and many short runs find more bugs than a few long ones.
 
 use super::clients::SimContext;
 use hayloft_common::limits::MIN_PART_SIZE;
