@@ -55,7 +55,7 @@ pub enum ClientError {
     #[error(
         "cannot parse the response to {endpoint}: {reason}. Check that the gateway and this command are the same version"
     )]
-    Shape { endpoint: &'static str, reason: String },
+    InvalidJson { endpoint: &'static str, reason: String },
 }
 
 impl From<HttpError> for ClientError {
@@ -100,7 +100,7 @@ pub struct Client {
 pub type Parsed<T> = Result<(Value, T), ClientError>;
 
 /// Turns "not found" into `None`.
-pub(crate) fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+pub(crate) fn none_if_not_found<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.is_not_found() => Ok(None),
         result => result.map(Some),
@@ -129,7 +129,7 @@ pub(crate) async fn poll<T>(
 /// Reads `value` as `T`, or fails with an error that names the endpoint.
 pub fn read<T: DeserializeOwned>(endpoint: Endpoint, value: &Value) -> Result<T, ClientError> {
     T::deserialize(value)
-        .map_err(|error| ClientError::Shape { endpoint: endpoint.name(), reason: error.to_string() })
+        .map_err(|error| ClientError::InvalidJson { endpoint: endpoint.name(), reason: error.to_string() })
 }
 
 impl Client {
@@ -191,8 +191,10 @@ impl Client {
         query: &[(&str, &str)],
         body: &impl Serialize,
     ) -> Result<Value, ClientError> {
-        let body = serde_json::to_vec(body)
-            .map_err(|error| ClientError::Shape { endpoint: endpoint.name(), reason: error.to_string() })?;
+        let body = serde_json::to_vec(body).map_err(|error| ClientError::InvalidJson {
+            endpoint: endpoint.name(),
+            reason: error.to_string(),
+        })?;
         self.call(endpoint, query, body.into()).await
     }
 

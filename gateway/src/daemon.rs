@@ -211,7 +211,7 @@ impl Ports {
     ) -> anyhow::Result<String> {
         let metrics = ApiMetrics::new(&self.metrics, api)?;
         if !OPERATOR_PORTS.contains(&api) {
-            self.announcer.count(metrics.clone());
+            self.announcer.add_traffic_source(metrics.clone());
         }
         let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);

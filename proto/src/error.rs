@@ -169,7 +169,7 @@ impl RpcError {
         Self::remote(RemoteCode::Internal, message)
     }
 
-    pub(crate) fn lost(reason: impl Into<String>) -> Self {
+    pub(crate) fn connection_lost(reason: impl Into<String>) -> Self {
         Self::Unreachable { sent: true, reason: reason.into() }
     }
 

@@ -97,7 +97,7 @@ pub fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine>
 }
 
 /// The invitations that are neither used nor cancelled, expired ones too.
-pub fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
+pub fn unused_invitations(roster: &Roster) -> impl Iterator<Item = &Invited> {
     roster.invitations().filter(|invited| invited.state == InvitationState::Open)
 }
 

@@ -108,7 +108,8 @@ impl MirroredNode {
     pub fn is_outdated_by(&self, other: &Self) -> bool {
         let node = &self.state.node;
         other.state.taken_ms.abs_diff(self.state.taken_ms) > MAX_MIRROR_SKEW_MS
-            && (other.layout.epoch > self.layout.epoch || other.gc_rounds.get(node) > self.gc_rounds.get(node))
+            && (other.layout.epoch > self.layout.epoch
+                || other.gc_rounds.get(node) > self.gc_rounds.get(node))
     }
 }
 

@@ -222,10 +222,17 @@ mod tests {
         assert_eq!(acceptor.admits(at(4)), Err(at(5)));
         assert_eq!(acceptor.admits(at(6)), Ok(()));
         let empty_lineage = Lineage::default();
-        assert_eq!(acceptor.accept(at(4), NO_ROW, &empty_lineage, NO_ROW), AcceptReply::Refused { above: at(5) });
+        assert_eq!(
+            acceptor.accept(at(4), NO_ROW, &empty_lineage, NO_ROW),
+            AcceptReply::Refused { above: at(5) }
+        );
         assert_eq!(acceptor.accept(at(5), NO_ROW, &empty_lineage, NO_ROW), AcceptReply::Accepted);
         let row = RowStamp::Row(at(5));
-        assert_eq!(acceptor.accept(at(5), NO_ROW, &empty_lineage, row), AcceptReply::Accepted, "duplicate accept");
+        assert_eq!(
+            acceptor.accept(at(5), NO_ROW, &empty_lineage, row),
+            AcceptReply::Accepted,
+            "duplicate accept"
+        );
         assert_eq!(prepare(&mut acceptor, 5, row), Prepared::Refused { above: at(5) });
         assert_eq!(prepare(&mut acceptor, 6, row), Prepared::Promised { settled: true });
         assert_eq!(prepare(&mut acceptor, 7, row), Prepared::Promised { settled: true });

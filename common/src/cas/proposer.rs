@@ -21,7 +21,7 @@ use crate::stamp::Stamp;
 /// A replicated row, ordered by its stamp.
 pub trait Stamped {
     fn stamp(&self) -> Stamp;
-    fn absorb(&mut self, other: Self);
+    fn merge_from(&mut self, other: Self);
 }
 
 /// The result of evaluating the condition on the merged row.
@@ -150,7 +150,9 @@ impl UnackedWrite {
             }
             tracker.state() == QuorumState::Reached
         };
-        reaches_quorum(&self.sets) || reaches_quorum(current) || current.version > self.sets.version.saturating_add(1)
+        reaches_quorum(&self.sets)
+            || reaches_quorum(current)
+            || current.version > self.sets.version.saturating_add(1)
     }
 }
 
@@ -336,7 +338,7 @@ impl<V: Stamped> Proposer<V> {
         self.row_stamp = self.row_stamp.merge(row_stamp);
         self.lineage.merge(&lineage);
         match (&mut self.row, row) {
-            (Some(ours), Some(theirs)) => ours.absorb(theirs),
+            (Some(ours), Some(theirs)) => ours.merge_from(theirs),
             (ours @ None, theirs) => *ours = theirs,
             (Some(_), None) => {}
         }
@@ -438,8 +440,9 @@ impl<V: Stamped> Proposer<V> {
     fn applied_by_other(&self) -> Option<Stamp> {
         let token = self.token?;
         let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
-        let is_other =
-            |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|own| own.stamp != *stamp);
+        let is_other = |stamp: &Stamp| {
+            token.is_embedded_in(*stamp) && self.unacked.iter().all(|own| own.stamp != *stamp)
+        };
         let took_effect =
             |stamp: &Stamp| self.lineage.outcome_of(*stamp, self.row_stamp) == AttemptOutcome::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))

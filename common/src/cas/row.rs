@@ -87,7 +87,7 @@ impl Stamped for CasRow {
         }
     }
 
-    fn absorb(&mut self, other: Self) {
+    fn merge_from(&mut self, other: Self) {
         match (self, other) {
             (Self::Object(ours), Self::Object(theirs)) => ours.merge(&theirs),
             (Self::Alias(ours), Self::Alias(theirs)) => ours.merge(&theirs),

@@ -65,7 +65,8 @@ impl<'de> Reader<'de> {
         if outer.depth == MAX_DEPTH {
             return Err(Error::DepthLimitExceeded);
         }
-        self.container = Container { remaining, depth: outer.depth + 1, strict_ancestor: outer.strict_ancestor };
+        self.container =
+            Container { remaining, depth: outer.depth + 1, strict_ancestor: outer.strict_ancestor };
         Ok(outer)
     }
 

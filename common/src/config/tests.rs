@@ -210,7 +210,9 @@ fn two_listeners_cannot_share_an_address() {
 #[test]
 fn a_missing_or_malformed_secret_is_refused() {
     let empty_env = |_: &str| None;
-    assert!(single_problem(parse::<StorageConfig>(&minimal_storage(), &empty_env)).contains("no secret is set"));
+    assert!(
+        single_problem(parse::<StorageConfig>(&minimal_storage(), &empty_env)).contains("no secret is set")
+    );
     let text = minimal_storage() + "rpc_secret = 'abc'\n";
     assert!(single_problem(parse::<StorageConfig>(&text, &empty_env)).contains("64 hexadecimal digits"));
     let text = format!("{}rpc_secret = '{SECRET}'\n", minimal_storage());

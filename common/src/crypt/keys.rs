@@ -118,7 +118,8 @@ impl Keys {
     pub fn verify(&self, message: &[u8], tag: Option<Tag>) -> Result<(), Rejection> {
         let generation = Tag::generation_of(tag);
         let Some(tag) = tag else { return self.accept_plaintext() };
-        let expected = Tag::new(generation, &blake3::keyed_hash(&self.keys_for(generation)?.tag_key, message));
+        let expected =
+            Tag::new(generation, &blake3::keyed_hash(&self.keys_for(generation)?.tag_key, message));
         verify_slices_are_equal(expected.as_bytes(), tag.as_bytes()).map_err(|_| Rejection::Altered)
     }
 

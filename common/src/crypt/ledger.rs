@@ -36,7 +36,8 @@ pub(super) fn record(key: &[u8], nonce: &[u8], plaintext: &[&[u8]]) {
     LEDGER.with_borrow_mut(|ledger| {
         let Some(ledger) = ledger else { return };
         let plaintext_hash = Hash::of(&plaintext.concat());
-        let first_hash = *ledger.plaintext_hashes.entry(Hash::of(&[key, nonce].concat())).or_insert(plaintext_hash);
+        let first_hash =
+            *ledger.plaintext_hashes.entry(Hash::of(&[key, nonce].concat())).or_insert(plaintext_hash);
         ledger.summary.encryptions += 1;
         ledger.summary.reused += u64::from(first_hash != plaintext_hash);
     });

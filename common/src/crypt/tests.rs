@@ -45,7 +45,8 @@ fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
 
 #[test]
 fn blocks_of_every_size_near_a_segment_boundary_read_back() {
-    let sizes = [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, STORED_SEGMENT, 2 * SEGMENT, 2 * SEGMENT + 1, 1 << 20];
+    let sizes =
+        [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, STORED_SEGMENT, 2 * SEGMENT, 2 * SEGMENT + 1, 1 << 20];
     for cipher in CIPHERS {
         for len in sizes {
             let plain = random_bytes(len);

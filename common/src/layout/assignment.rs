@@ -210,7 +210,10 @@ impl Layout {
                 spanned_zones.insert(*zone);
             }
             if spanned_zones.len() < redundancy {
-                return fail(format!("partition {partition} is in {} of {redundancy} zones", spanned_zones.len()));
+                return fail(format!(
+                    "partition {partition} is in {} of {redundancy} zones",
+                    spanned_zones.len()
+                ));
             }
         }
         share_rules::validate(&self.roles, &self.parameters, &self.assignment, &self.shares)

@@ -123,7 +123,8 @@ fn zone_statistics(layout: &Layout, problem: &Problem, previous_holders: &[Vec<u
             nodes[usize::from(node)].stored_partitions += 1;
             nodes[usize::from(node)].new_partitions += usize::from(!previous_holders.contains(&node));
         }
-        let spanned_zones: BTreeSet<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
+        let spanned_zones: BTreeSet<usize> =
+            copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
         for zone in spanned_zones {
             zones[zone].unique_partitions += 1;
         }

@@ -51,7 +51,9 @@ impl Failures {
         };
         let nodes = placement.nodes.iter().enumerate();
         Self {
-            disks: nodes.map(|(i, node)| node.disks.iter().map(|&fraction| disk(i, fraction)).collect()).collect(),
+            disks: nodes
+                .map(|(i, node)| node.disks.iter().map(|&fraction| disk(i, fraction)).collect())
+                .collect(),
             sites: (0..placement.uplinks.len()).map(site).collect(),
             bad_sector_rate: assumptions.bad_sector_rate,
             scrub_interval: assumptions.scrub_interval_secs as f64 / YEAR_SECS,

@@ -142,7 +142,8 @@ fn the_closed_form_is_within_ten_percent_of_the_monte_carlo_run() {
             ..PlanAssumptions::default()
         };
         let (closed_form, run) = (estimated(&request, scheme), simulate(&request, scheme, 1, 1500).unwrap());
-        for (expected, found) in [(closed_form.yearly_loss, run.loss), (closed_form.yearly_block_loss, run.block_loss)]
+        for (expected, found) in
+            [(closed_form.yearly_loss, run.loss), (closed_form.yearly_block_loss, run.block_loss)]
         {
             assert!(found.cases >= 1500, "{scheme}: {run:?}");
             assert!((found.yearly / expected - 1.0).abs() < 0.1, "{scheme}: {expected}, {run:?}");

@@ -91,8 +91,9 @@ fn refill(
 fn sources(placement: &Placement, group: &Group, lost: Members, site: usize) -> Vec<(usize, f64)> {
     let survivors =
         group.members.iter().enumerate().filter(|(i, _)| lost & (1 << i) == 0).map(|(_, member)| member);
-    let (whole, fragments): (Vec<&Member>, Vec<&Member>) =
-        survivors.filter(|member| member.share != Share::Nothing).partition(|member| member.share == Share::Whole);
+    let (whole, fragments): (Vec<&Member>, Vec<&Member>) = survivors
+        .filter(|member| member.share != Share::Nothing)
+        .partition(|member| member.share == Share::Whole);
     if whole.is_empty() {
         // A fragment is rebuilt from both others.
         return fragments.iter().map(|member| (member.site, 1.0)).collect();

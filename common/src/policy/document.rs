@@ -68,11 +68,14 @@ impl Policy {
     fn read(text: &[u8], bucket: Option<&str>) -> Result<Self, PolicyError> {
         let root_path = "the policy";
         if text.len() > super::MAX_POLICY {
-            return Err(PolicyError::new(root_path, format!("it is longer than {} bytes", super::MAX_POLICY)));
+            return Err(PolicyError::new(
+                root_path,
+                format!("it is longer than {} bytes", super::MAX_POLICY),
+            ));
         }
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-        let json =
-            serde_json::from_slice(text).map_err(|e| PolicyError::new(root_path, format!("invalid JSON: {e}")))?;
+        let json = serde_json::from_slice(text)
+            .map_err(|e| PolicyError::new(root_path, format!("invalid JSON: {e}")))?;
         let mut fields = Fields::of(json, root_path)?;
         if let Some(id) = fields.take("Id") {
             one_string(id, "Id")?;

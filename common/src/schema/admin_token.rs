@@ -1,6 +1,6 @@
 //! Admin API tokens and the endpoints that each may call. Format 1. Only a hash of the secret is stored.
 
-use super::{Row, RowError, TableId, control_partition_key, rule};
+use super::{Row, RowError, TableId, control_partition_key, ensure};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww};
 use crate::crypt::Tag;
@@ -71,10 +71,10 @@ impl Row for AdminTokenRow {
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
         let stamps = [self.name.stamp, self.expires_ms.stamp, self.scope.stamp];
-        rule(t, stamps.iter().all(Stamp::is_valid), "stamp too far in the future")?;
-        rule(t, self.id.len() == 24 && self.id.bytes().all(|b| b.is_ascii_hexdigit()), "id")?;
-        rule(t, self.name.value.len() <= 1024, "name length")?;
+        ensure(t, stamps.iter().all(Stamp::is_valid), "stamp too far in the future")?;
+        ensure(t, self.id.len() == 24 && self.id.bytes().all(|b| b.is_ascii_hexdigit()), "id")?;
+        ensure(t, self.name.value.len() <= 1024, "name length")?;
         let scope = &self.scope.value;
-        rule(t, scope.len() <= MAX_SCOPE && scope.iter().all(|name| name.len() <= MAX_SCOPE), "scope")
+        ensure(t, scope.len() <= MAX_SCOPE && scope.iter().all(|name| name.len() <= MAX_SCOPE), "scope")
     }
 }

@@ -4,7 +4,8 @@
 //! table is a two-phase set), because a deleted version id is never used again.
 
 use super::{
-    ObjectRow, ObjectVersion, PartRow, Row, RowError, Slot, StorageClass, TableId, index_partition_key, rule,
+    ObjectRow, ObjectVersion, PartRow, Row, RowError, Slot, StorageClass, TableId, ensure,
+    index_partition_key,
 };
 use crate::codec::Format;
 use crate::hash::Hash;
@@ -119,6 +120,6 @@ impl Row for BlockRefRow {
         let (BlockOwner::Object { key, .. }
         | BlockOwner::Part { key, .. }
         | BlockOwner::Converted { key, .. }) = &self.owner;
-        rule(Self::TABLE, key.len() <= limits::MAX_OBJECT_KEY, "owner's key length")
+        ensure(Self::TABLE, key.len() <= limits::MAX_OBJECT_KEY, "owner's key length")
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The alias row decides which bucket a name refers to. The bucket row repeats its aliases for display.
 
-use super::{Row, RowError, TableId, control_partition_key, rule};
+use super::{Row, RowError, TableId, control_partition_key, ensure};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww, LwwMap};
 use crate::crypt::Tag;
@@ -78,10 +78,10 @@ impl Row for BucketRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let shards = self.index_shards;
-        rule(Self::TABLE, shards.is_power_of_two() && shards <= limits::MAX_INDEX_SHARDS, "index shards")?;
+        ensure(Self::TABLE, shards.is_power_of_two() && shards <= limits::MAX_INDEX_SHARDS, "index shards")?;
         let settings = [self.monotonic_reads.stamp, self.quotas.stamp];
         let mut stamps = self.aliases.values().map(|a| a.stamp).chain(settings);
-        rule(Self::TABLE, stamps.all(|stamp| stamp.is_valid()), "stamp too far in the future")
+        ensure(Self::TABLE, stamps.all(|stamp| stamp.is_valid()), "stamp too far in the future")
     }
 }
 
@@ -120,8 +120,8 @@ impl Row for AliasRow {
     }
 
     fn validate(&self) -> Result<(), RowError> {
-        rule(Self::TABLE, self.target.stamp.is_valid(), "stamp too far in the future")?;
-        rule(Self::TABLE, !self.name.is_empty() && self.name.len() <= 255, "name length")
+        ensure(Self::TABLE, self.target.stamp.is_valid(), "stamp too far in the future")?;
+        ensure(Self::TABLE, !self.name.is_empty() && self.name.len() <= 255, "name length")
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! All of these rows have the shard's partition key, so they live on the nodes that hold its objects.
 
-use super::{Row, RowError, TableId, index_partition_key, rule};
+use super::{Row, RowError, TableId, ensure, index_partition_key};
 use crate::codec::Format;
 use crate::crypt::Sealed;
 use crate::id::BucketId;
@@ -202,7 +202,7 @@ impl FeedRow {
         Some(u64::from_be_bytes(*date))
     }
 
-    pub fn marks(&self) -> Option<Watermarks> {
+    pub fn watermarks(&self) -> Option<Watermarks> {
         match self.entry {
             FeedEntry::Marks(marks) => Some(marks),
             _ => None,
@@ -264,12 +264,12 @@ impl Row for FeedRow {
                 *generation.max(fence).max(resolved).max(trimmed).max(dropped)
             }
             FeedEntry::Cursor { subscriber, cursor } => {
-                rule(Self::TABLE, subscriber.len() <= MAX_SUBSCRIBER, "length of a subscriber's name")?;
+                ensure(Self::TABLE, subscriber.len() <= MAX_SUBSCRIBER, "length of a subscriber's name")?;
                 cursor.generation.max(cursor.date)
             }
             FeedEntry::Event { date, stamp, .. } => stamp.micros.max(*date),
         };
-        rule(Self::TABLE, highest <= MAX_MICROS, "date too far in the future")
+        ensure(Self::TABLE, highest <= MAX_MICROS, "date too far in the future")
     }
 }
 
@@ -315,7 +315,7 @@ mod tests {
         let a = Watermarks { generation: 1, fence: 9, resolved: 2, trimmed: 4, dropped: 0 };
         let b = Watermarks { generation: 2, fence: 5, resolved: 3, trimmed: 1, dropped: 1 };
         let both = Watermarks { generation: 2, fence: 9, resolved: 3, trimmed: 4, dropped: 1 };
-        assert_eq!(merged(&row(FeedEntry::Marks(a)), &row(FeedEntry::Marks(b))).marks(), Some(both));
+        assert_eq!(merged(&row(FeedEntry::Marks(a)), &row(FeedEntry::Marks(b))).watermarks(), Some(both));
         let cursor = |generation, date| {
             row(FeedEntry::Cursor { subscriber: "s".into(), cursor: Cursor { generation, date } })
         };

@@ -5,7 +5,7 @@
 //! highest stamp that it has collected, the *floor*. It answers `Outdated` to a write of an absent row whose stamp is not above the floor.
 //! The floor is replicated like any other row, so nodes that receive the partition later enforce it too.
 
-use super::{Row, RowError, TableId, rule};
+use super::{Row, RowError, TableId, ensure};
 use crate::codec::Format;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -52,8 +52,8 @@ impl Row for FloorRow {
     }
 
     fn validate(&self) -> Result<(), RowError> {
-        rule(Self::TABLE, self.partition_key.len() <= 1024, "partition key length")?;
-        rule(Self::TABLE, self.stamp.is_valid(), "stamp too far in the future")
+        ensure(Self::TABLE, self.partition_key.len() <= 1024, "partition key length")?;
+        ensure(Self::TABLE, self.stamp.is_valid(), "stamp too far in the future")
     }
 }
 

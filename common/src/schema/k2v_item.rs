@@ -4,7 +4,7 @@
 //! record the highest collected stamp ([`super::FloorRow`]), because each writer's timestamps only increase
 //! (`common/docs/k2v-causality.md`).
 
-use super::{Row, RowError, TableId, rule};
+use super::{Row, RowError, TableId, ensure};
 use crate::codec::Format;
 use crate::id::BucketId;
 use crate::k2v::{Item, sealed_value};
@@ -63,13 +63,13 @@ impl Row for K2vItemRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
-        rule(t, self.partition_key.len() <= MAX_K2V_KEY, "partition key length")?;
-        rule(t, self.sort_key.len() <= MAX_K2V_KEY, "sort key length")?;
-        rule(t, self.item.is_valid(), "dots out of order or range, or too many writers")?;
+        ensure(t, self.partition_key.len() <= MAX_K2V_KEY, "partition key length")?;
+        ensure(t, self.sort_key.len() <= MAX_K2V_KEY, "sort key length")?;
+        ensure(t, self.item.is_valid(), "dots out of order or range, or too many writers")?;
         let fits = |value: Option<&bytes::Bytes>| {
             value.is_none_or(|value| sealed_value::plain_len(value) <= MAX_K2V_VALUE)
         };
-        rule(t, self.item.dots().all(|(_, _, value)| fits(value)), "value length")
+        ensure(t, self.item.dots().all(|(_, _, value)| fits(value)), "value length")
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Permissions are stored only in the key's row, so that one cached row is enough to authorize a request.
 
-use super::{Row, RowError, TableId, control_partition_key, rule};
+use super::{Row, RowError, TableId, control_partition_key, ensure};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww, LwwMap};
 use crate::crypt::Sealed;
@@ -121,9 +121,9 @@ impl Row for KeyRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
-        rule(t, (1..=128).contains(&self.id.0.len()) && self.secret.len() <= 256, "length of key")?;
+        ensure(t, (1..=128).contains(&self.id.0.len()) && self.secret.len() <= 256, "length of key")?;
         let fields = [self.name.stamp, self.expires_ms.stamp, self.create_bucket.stamp];
         let maps = self.buckets.values().map(|b| b.stamp).chain(self.local_aliases.values().map(|a| a.stamp));
-        rule(t, fields.into_iter().chain(maps).all(|s| s.is_valid()), "stamp too far in the future")
+        ensure(t, fields.into_iter().chain(maps).all(|s| s.is_valid()), "stamp too far in the future")
     }
 }

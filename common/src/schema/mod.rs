@@ -200,7 +200,7 @@ pub fn control_partition_key(table: TableId) -> Vec<u8> {
 }
 
 /// Fails with a validation error that names `rule`, unless `ok` is true.
-fn rule(table: TableId, ok: bool, rule: &'static str) -> Result<(), RowError> {
+fn ensure(table: TableId, ok: bool, rule: &'static str) -> Result<(), RowError> {
     if ok { Ok(()) } else { Err(RowError::Rule { table: table.name(), rule }) }
 }
 

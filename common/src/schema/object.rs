@@ -5,7 +5,7 @@
 
 use super::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use super::metadata::ObjectMetadata;
-use super::{Row, RowError, StorageClass, TableId, rule, sort_key};
+use super::{Row, RowError, StorageClass, TableId, ensure, sort_key};
 use crate::codec::{self, CodecError, Format};
 use crate::crdt::wins;
 use crate::crypt::{BlockKey, Generation, Sealed};
@@ -277,29 +277,29 @@ impl Row for ObjectRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
-        rule(t, self.stamp.is_valid(), "stamp too far in the future")?;
-        rule(t, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
-        rule(t, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
+        ensure(t, self.stamp.is_valid(), "stamp too far in the future")?;
+        ensure(t, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
+        ensure(t, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
         let Some(version) = self.live() else { return Ok(()) };
-        rule(t, version.size <= limits::MAX_OBJECT_SIZE, "object size")?;
+        ensure(t, version.size <= limits::MAX_OBJECT_SIZE, "object size")?;
         let detail =
             version.detail.as_ref().ok_or(RowError::Rule { table: t.name(), rule: "detail missing" })?;
         let fits_inline = version.size <= limits::MAX_INLINE as u64;
         match &detail.data {
             ObjectData::Inline(data) => {
                 let expected = if detail.sealed.is_some() { 0 } else { version.size };
-                rule(t, fits_inline && data.len() as u64 == expected, "inline length")
+                ensure(t, fits_inline && data.len() as u64 == expected, "inline length")
             }
             ObjectData::InlineBlock { entry, bytes } => {
                 let lengths_match = u64::from(entry.len) == version.size && bytes.len() == entry.stored_len();
-                rule(t, fits_inline && lengths_match, "inline length")
+                ensure(t, fits_inline && lengths_match, "inline length")
             }
             ObjectData::Blocks(blocks) => {
                 let size: u64 = blocks.iter().map(|block| u64::from(block.len)).sum();
-                rule(t, blocks.len() <= limits::MAX_ROW_BLOCKS && size == version.size, "block list")
+                ensure(t, blocks.len() <= limits::MAX_ROW_BLOCKS && size == version.size, "block list")
             }
             ObjectData::Manifest { chunk_offsets, .. } => {
-                rule(t, !chunk_offsets.is_empty(), "empty manifest")
+                ensure(t, !chunk_offsets.is_empty(), "empty manifest")
             }
         }
     }
@@ -358,7 +358,11 @@ impl Row for ManifestRow {
     }
 
     fn validate(&self) -> Result<(), RowError> {
-        rule(Self::TABLE, self.blocks.len() <= limits::MANIFEST_CHUNK, "too many blocks in a manifest row")?;
-        rule(Self::TABLE, !self.deleted || self.blocks.is_empty(), "a deleted manifest row lists blocks")
+        ensure(
+            Self::TABLE,
+            self.blocks.len() <= limits::MANIFEST_CHUNK,
+            "too many blocks in a manifest row",
+        )?;
+        ensure(Self::TABLE, !self.deleted || self.blocks.is_empty(), "a deleted manifest row lists blocks")
     }
 }

@@ -5,7 +5,7 @@
 
 use super::checksum::Checksum;
 use super::object::{BlockEntry, index_partition_key};
-use super::{Row, RowError, TableId, UploadRow, rule};
+use super::{Row, RowError, TableId, UploadRow, ensure};
 use crate::codec::Format;
 use crate::crdt::wins;
 use crate::crypt::{Generation, Sealed};
@@ -102,12 +102,12 @@ impl Row for PartRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let t = Self::TABLE;
-        rule(t, self.stamp.is_valid(), "stamp too far in the future")?;
-        rule(t, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
-        rule(t, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
-        rule(t, (1..=limits::MAX_PARTS).contains(&self.number), "part number")?;
+        ensure(t, self.stamp.is_valid(), "stamp too far in the future")?;
+        ensure(t, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
+        ensure(t, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
+        ensure(t, (1..=limits::MAX_PARTS).contains(&self.number), "part number")?;
         let Some(version) = self.live() else { return Ok(()) };
-        rule(t, version.size <= limits::MAX_PUT_SIZE, "part size")?;
-        rule(t, version.blocks.len() <= limits::MAX_ROW_BLOCKS, "too many blocks in a part row")
+        ensure(t, version.size <= limits::MAX_PUT_SIZE, "part size")?;
+        ensure(t, version.blocks.len() <= limits::MAX_ROW_BLOCKS, "too many blocks in a part row")
     }
 }

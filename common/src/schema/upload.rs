@@ -6,7 +6,7 @@
 use super::checksum::{ChecksumAlgorithm, ChecksumKind};
 use super::metadata::ObjectMetadata;
 use super::object::index_partition_key;
-use super::{Row, RowError, StorageClass, TableId, rule, sort_key};
+use super::{Row, RowError, StorageClass, TableId, ensure, sort_key};
 use crate::codec::Format;
 use crate::crdt::wins;
 use crate::crypt::Sealed;
@@ -85,8 +85,12 @@ impl Row for UploadRow {
     }
 
     fn validate(&self) -> Result<(), RowError> {
-        rule(Self::TABLE, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
-        rule(Self::TABLE, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
-        rule(Self::TABLE, self.completed.is_none_or(|stamp| stamp.is_valid()), "stamp too far in the future")
+        ensure(Self::TABLE, !self.key.is_empty() && self.key.len() <= limits::MAX_OBJECT_KEY, "key length")?;
+        ensure(Self::TABLE, self.shard < limits::MAX_INDEX_SHARDS, "index shard")?;
+        ensure(
+            Self::TABLE,
+            self.completed.is_none_or(|stamp| stamp.is_valid()),
+            "stamp too far in the future",
+        )
     }
 }

@@ -402,7 +402,8 @@ fn sealed_rows_match_golden_bytes() {
     fn check<R: Example>(golden: &mut Golden<'_>) {
         let (rotated_keys, requested) = (keys(NEW, OLD), Requested::table(R::TABLE));
         for (index, row) in R::states().iter().enumerate() {
-            let reads = |bytes: &[u8]| open_as::<R>(&rotated_keys, &requested, bytes.to_vec()).as_ref() == Ok(row);
+            let reads =
+                |bytes: &[u8]| open_as::<R>(&rotated_keys, &requested, bytes.to_vec()).as_ref() == Ok(row);
             golden.check_written(&format!("{} {index}", R::NAME), &codec::encode(&sealed(row, OLD)), reads);
         }
     }

@@ -46,7 +46,7 @@ impl Stamped for Row {
         self.stamp
     }
 
-    fn absorb(&mut self, other: Self) {
+    fn merge_from(&mut self, other: Self) {
         if other.stamp > self.stamp {
             *self = other;
         }

@@ -43,7 +43,8 @@ pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Repor
 /// Whether the layout uses erasure coding or a witness, and applying it moves no data.
 fn is_coded_or_witness_layout_without_moves(applied: &AppliedLayout) -> bool {
     let layout = &applied.layout;
-    let has_coding_or_witness = layout.parameters.coding == Some(true) || layout.roles.iter().any(|node| node.witness);
+    let has_coding_or_witness =
+        layout.parameters.coding == Some(true) || layout.roles.iter().any(|node| node.witness);
     has_coding_or_witness
         && applied.statistics.as_ref().is_some_and(|statistics| {
             let mut nodes = statistics.zones.iter().flat_map(|zone| &zone.nodes);

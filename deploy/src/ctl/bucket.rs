@@ -216,7 +216,7 @@ pub struct CreateOptions {
     #[arg(long)]
     with_key: bool,
     /// For backups: keep deleted and overwritten data restorable for this time, such as 30d or 4w; also creates a key
-    #[arg(long, value_name = "TIME", value_parser = protect::days)]
+    #[arg(long, value_name = "TIME", value_parser = protect::parse_days)]
     protect: Option<u32>,
     /// Spread the bucket's index over this many shards, a power of two up to 256; cannot be changed later [default: 1, 4 or 16, by cluster size]
     #[arg(long, value_name = "N", value_parser = shard_count)]

@@ -127,7 +127,7 @@ pub(super) fn versioning(bucket: &BucketInfo) -> &'static str {
     }
 }
 
-pub(super) fn stored<S: Setting>(bucket: &BucketInfo) -> anyhow::Result<Option<S>> {
+pub(super) fn bucket_setting<S: Setting>(bucket: &BucketInfo) -> anyhow::Result<Option<S>> {
     let setting = bucket.settings.get(S::NAME).cloned().map(serde_json::from_value).transpose();
     setting.with_context(|| format!("cannot parse the bucket's {} setting", S::NAME))
 }
@@ -137,7 +137,7 @@ fn filter_text(prefix: &str, suffix: &str) -> String {
 }
 
 fn notifications(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
-    let rules = stored::<Notification>(bucket)?.unwrap_or_default().rules()?;
+    let rules = bucket_setting::<Notification>(bucket)?.unwrap_or_default().rules()?;
     Ok(rules
         .iter()
         .map(|rule| format!("to {}{}", rule.target, filter_text(&rule.filter.prefix, &rule.filter.suffix)))
@@ -145,7 +145,7 @@ fn notifications(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
 }
 
 fn replication(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
-    let Some(setting) = stored::<Replication>(bucket)? else { return Ok(Vec::new()) };
+    let Some(setting) = bucket_setting::<Replication>(bucket)? else { return Ok(Vec::new()) };
     let to = format!("to {}/{}", setting.target(), setting.destination());
     let rule = |(prefix, effect)| {
         let deletions = if effect == Replicated::WritesAndDeletions { "with" } else { "without" };

@@ -1,7 +1,7 @@
 //! The commands `hayloft bucket notify`, which configures event notifications, and `hayloft bucket feed`, which shows the backlog of a
 //! bucket's subscribers (its notification and replication targets).
 
-use super::bucket_text::{deliveries, stored};
+use super::bucket_text::{bucket_setting, deliveries};
 use super::find::{find_bucket, find_exact_bucket};
 use super::key::parse_lifetime;
 use super::report::{Report, fields, format_secs};
@@ -80,7 +80,7 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
     let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
     let mut setting = Notification::default();
     if let Some(target) = &options.to {
-        setting = stored(&bucket)?.unwrap_or_default();
+        setting = bucket_setting(&bucket)?.unwrap_or_default();
         let is_notified = setting.rules()?.iter().any(|rule| rule.target == *target);
         anyhow::ensure!(
             is_notified || !options.off,
@@ -289,7 +289,9 @@ mod tests {
     #[test]
     fn the_status_lists_a_bounded_number_of_subscribers() {
         assert_eq!(status_section(&[]), "");
-        assert!(status_section(&vec![sample_feed(); 15]).ends_with("and 10 more: see `hayloft bucket feed`\n"));
+        assert!(
+            status_section(&vec![sample_feed(); 15]).ends_with("and 10 more: see `hayloft bucket feed`\n")
+        );
     }
 
     #[test]

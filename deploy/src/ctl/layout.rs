@@ -163,7 +163,8 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
                 partition_bits: config.partition_bits.or(planned),
                 coding: config.coding,
             };
-            stage_changes(client, &UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) }).await
+            stage_changes(client, &UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) })
+                .await
         }
         LayoutCommand::Show => show_all(client).await,
         LayoutCommand::Apply { version, copies: Some(copies) } => {

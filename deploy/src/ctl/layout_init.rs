@@ -50,7 +50,10 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
     };
     let status = poll(options.timeout, POLL_INTERVAL, is_ready).await.map_err(|last_error| {
         let last_error = last_error.map_or("no answer yet".to_owned(), |error| error.to_string());
-        anyhow::anyhow!("timed out after {} waiting for the nodes: {last_error}", format_duration(options.timeout))
+        anyhow::anyhow!(
+            "timed out after {} waiting for the nodes: {last_error}",
+            format_duration(options.timeout)
+        )
     })?;
     if status.layout_version > 0 {
         let json = client.get(Endpoint::GetClusterLayout, &[]).await?;

@@ -115,7 +115,14 @@ pub(super) fn show_staged(layout: &ClusterLayout) -> String {
                 let has_role = layout.roles.iter().any(|node| node.id == change.id());
                 let change_kind = if has_role { "change" } else { "new" };
                 let capacity = capacity(role.capacity, role.witness);
-                table.row([id, host, change_kind.to_owned(), role.zone.clone(), capacity, role.tags.join(", ")]);
+                table.row([
+                    id,
+                    host,
+                    change_kind.to_owned(),
+                    role.zone.clone(),
+                    capacity,
+                    role.tags.join(", "),
+                ]);
             }
             RoleChange::Remove { .. } => table.row([id, host, "remove".to_owned()]),
         }

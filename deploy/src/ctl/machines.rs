@@ -18,7 +18,7 @@ use hayloft_common::crypt::KeyState;
 use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RosterInfo};
-use hayloft_proto::machines::unused;
+use hayloft_proto::machines::unused_invitations;
 use hayloft_proto::roster::{Grant, Invitation, Roster, Statement, Token};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -188,7 +188,7 @@ fn check_invitation_draft(
         is_node && (request.addresses.is_empty() || request.addresses == draft.registrar.addresses),
         "another registrar",
     )?;
-    let earlier = unused(roster)
+    let earlier = unused_invitations(roster)
         .map(|invited| &invited.invitation)
         .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&request.name));
     let earlier: Vec<_> = earlier.map(|earlier| earlier.key).collect();

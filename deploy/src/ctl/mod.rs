@@ -107,7 +107,8 @@ impl Connection {
     fn find_client(&self) -> anyhow::Result<Client> {
         // With `--instance`, ignore the `HAYLOFT_ADMIN_*` environment variables, because they may refer to a different cluster.
         let uses_named_instance = self.instance.name().is_some() && self.admin_url.is_none();
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !uses_named_instance);
+        let variable =
+            |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !uses_named_instance);
         let (url, token) = self.resolve(&variable)?;
         let ca_cert = self.ca_cert();
         let is_local =
@@ -377,7 +378,7 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
     let details = client.cluster_health().await;
     let (status, body) = client.health().await?;
     let details = match details {
-        Err(error) if options.strict && !matches!(error, ClientError::Shape { .. }) => {
+        Err(error) if options.strict && !matches!(error, ClientError::InvalidJson { .. }) => {
             return Err(error.into());
         }
         details => details.ok(),

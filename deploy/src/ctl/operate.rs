@@ -298,7 +298,8 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
             let (json, mut responses) =
-                post_mutation::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
+                post_mutation::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request)
+                    .await?;
             for values in responses.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
@@ -563,7 +564,8 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
         }
     };
     let (json, responses) =
-        post_mutation::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
+        post_mutation::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({}))
+            .await?;
     let mut table = Table::new(&["Node", "Snapshot", ">Size", ">Entries"]);
     for (node, snapshot) in &responses.success {
         table.row([

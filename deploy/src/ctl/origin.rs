@@ -220,7 +220,10 @@ fn show(origin: &BucketOrigin) -> String {
 }
 
 /// Returns the next page's cursor. Fails if the cursor repeats.
-pub(super) fn next_cursor(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
+pub(super) fn next_cursor(
+    seen: &mut BTreeSet<String>,
+    next: Option<String>,
+) -> anyhow::Result<Option<String>> {
     let is_new = next.as_ref().is_none_or(|next| seen.insert(next.clone()));
     anyhow::ensure!(is_new, "the other store's listing repeats a continuation token and would never end");
     Ok(next)

@@ -32,7 +32,7 @@ pub struct RestoreOptions {
 }
 
 /// Parses `--protect`. The value must be a whole number of days, because lifecycle rules have no smaller unit.
-pub(super) fn days(text: &str) -> Result<u32, String> {
+pub(super) fn parse_days(text: &str) -> Result<u32, String> {
     let days = parse_whole(&format_duration(parse_lifetime(text)?), TimeUnit::Days);
     days.ok()
         .and_then(|days| u32::try_from(days).ok())

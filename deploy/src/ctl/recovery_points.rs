@@ -102,9 +102,13 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
             Ok(names.report(json, text, &responses.error))
         }
         Some(RecoveryCommand::Take(on)) => {
-            let (json, taken) =
-                post_mutation::<RecoveryPointInfo>(&no_timeout, Endpoint::CreateRecoveryPoint, on, &json!({}))
-                    .await?;
+            let (json, taken) = post_mutation::<RecoveryPointInfo>(
+                &no_timeout,
+                Endpoint::CreateRecoveryPoint,
+                on,
+                &json!({}),
+            )
+            .await?;
             let mut table = Table::new(&["Node", "New recovery point"]);
             for (id, point) in taken.success {
                 table.row([names.label(id), point.taken]);
@@ -182,7 +186,9 @@ fn summary_cells(summary: &RecoverySummary) -> [String; 6] {
         count if !summary.is_enabled => (format!("off, {count} left"), String::new()),
         count => (
             count.to_string(),
-            summary.next_in_secs.map_or("after a change".to_owned(), |secs| format!("in {}", format_secs(secs))),
+            summary
+                .next_in_secs
+                .map_or("after a change".to_owned(), |secs| format!("in {}", format_secs(secs))),
         ),
     };
     let [oldest, newest] =
@@ -314,7 +320,10 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
         let _ = writeln!(text, "Recovery points released on {}: {}.", names.label(*id), released.count);
     }
     if !text.is_empty() {
-        let _ = writeln!(text, "Space that no other point needs is freed in the background.\n{NEXT_POINT_NOTICE}");
+        let _ = writeln!(
+            text,
+            "Space that no other point needs is freed in the background.\n{NEXT_POINT_NOTICE}"
+        );
     }
     Ok(names.report(serde_json::to_value(&responses)?, text, &responses.error))
 }

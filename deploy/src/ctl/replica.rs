@@ -2,7 +2,7 @@
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
-use super::origin::{next_cursor, differences, truncated_section};
+use super::origin::{differences, next_cursor, truncated_section};
 use super::report::Report;
 use super::table::printable;
 use crate::client::Client;

@@ -1,6 +1,6 @@
 //! `hayloft bucket replicate`: checks the destination, and sets a bucket's replication rule.
 
-use super::bucket_text::{deliveries, stored};
+use super::bucket_text::{bucket_setting, deliveries};
 use super::find::find_exact_bucket;
 use super::report::{Report, fields, warn};
 use super::setting;
@@ -110,7 +110,8 @@ async fn check_other_buckets(
     for target in targets.iter().filter(|target| Some(&target.address) == address) {
         for other_bucket in target.used_by.iter().filter(|other_bucket| other_bucket.id != bucket.id) {
             let json = client.get(Endpoint::GetBucketInfo, &[("id", &other_bucket.id.to_string())]).await?;
-            let other_rules = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
+            let other_rules =
+                bucket_setting::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
             let Some(other_rules) = other_rules.filter(|other_rules| other_rules.target() == target.name)
             else {
                 continue;

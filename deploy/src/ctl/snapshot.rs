@@ -1,6 +1,6 @@
 //! `hayloft bucket snapshot`: manages named points in time of a versioned bucket.
 
-use super::bucket_text::stored;
+use super::bucket_text::bucket_setting;
 use super::find::{bucket_label, confirm, find_bucket, find_exact_bucket};
 use super::report::Report;
 use super::table::Table;
@@ -83,12 +83,12 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
         (Some(SnapshotCommand::List { bucket }), _) => {
             let (_, info) = find_bucket(client, bucket).await?;
             let json = info.settings.get("snapshots").cloned().unwrap_or(Value::Null);
-            Ok(Report::new(json, show(&stored(&info)?.unwrap_or_default())))
+            Ok(Report::new(json, show(&bucket_setting(&info)?.unwrap_or_default())))
         }
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
-            let setting: Snapshots = stored(&info)?.unwrap_or_default();
+            let setting: Snapshots = bucket_setting(&info)?.unwrap_or_default();
             // With `--yes`, skip this check, because scripts rely on the gateway's own response to a missing snapshot.
             if !yes && setting.named(name).is_none() {
                 anyhow::bail!("bucket {bucket} has no snapshot {name:?}: see `hayloft bucket snapshot list`");

@@ -2,7 +2,7 @@
 
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
-use super::report::{Report, ago, fields, show_steps, format_secs};
+use super::report::{Report, ago, fields, format_secs, show_steps};
 use super::table::{Table, printable};
 use super::{encryption, feed, recovery_points, status_bandwidth};
 use crate::client::{Client, read};
@@ -78,7 +78,8 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
         // A node that has announced its host name but no address has no open port.
         let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
-        let hosting = health.nodes.iter().find(|reported| reported.id == node.id).and_then(|reported| reported.hosting);
+        let hosting =
+            health.nodes.iter().find(|reported| reported.id == node.id).and_then(|reported| reported.hosting);
         let capacity = role.and_then(|role| role.capacity).map(|bytes| {
             let limit = hosting.and_then(|hosting| hosting.limit_bytes).filter(|limit| *limit != bytes);
             let offer = limit.map(|limit| format!(" (host offers {})", human_size(limit)));

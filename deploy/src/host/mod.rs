@@ -91,7 +91,11 @@ impl LocalNode {
     }
 
     /// Fetches the daemon's status and formats it with `text`. The daemon reloads the host settings file before it responds.
-    async fn report(&self, instance: &Instance, text: fn(&HostStatus) -> String) -> anyhow::Result<NodeReport> {
+    async fn report(
+        &self,
+        instance: &Instance,
+        text: fn(&HostStatus) -> String,
+    ) -> anyhow::Result<NodeReport> {
         let admin = &self.config.admin;
         let addr = admin
             .api_bind_addr
@@ -102,7 +106,9 @@ impl LocalNode {
             Err(error) => error,
         };
         match error.downcast_ref() {
-            Some(FetchError::NotRunning(_)) => Ok(NodeReport::Stopped(show::stopped(self.settings()?, instance))),
+            Some(FetchError::NotRunning(_)) => {
+                Ok(NodeReport::Stopped(show::stopped(self.settings()?, instance)))
+            }
             Some(FetchError::Refused(_, StatusCode::NOT_FOUND)) => {
                 bail!("the storage node still runs an older release: restart it to run the installed one")
             }

@@ -159,7 +159,11 @@ impl HttpClient {
         })
     }
 
-    async fn exchange(&self, connection: Connection, request: Request<Bytes>) -> Result<Response<Body>, HttpError> {
+    async fn exchange(
+        &self,
+        connection: Connection,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, HttpError> {
         connection.send_once(request.map(Body::from)).await.map_err(|error| self.no_response(&error))
     }
 }

@@ -182,8 +182,9 @@ impl<O: Object> Lock<O> {
                         previous.returned_early(observed.as_ref(), now.saturating_sub(read_started));
                     if returned_early || end.saturating_sub(now).as_secs() == 0 {
                         // Jitter, so that waiting clients do not all retry when the lease expires.
-                        sleep =
-                            self.next_poll_delay(&mut poll_count).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
+                        sleep = self
+                            .next_poll_delay(&mut poll_count)
+                            .min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
                     }
                     let seconds = end.saturating_sub(now + sleep).as_secs().min(MAX_WAIT_SECS);
                     if let (Some(known), 1..) = (observed, seconds) {

@@ -161,8 +161,7 @@ mod tests {
         let (outcome, request) = put(response("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
         assert_eq!(outcome.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
-        let (outcome, request) =
-            put(response("412 Precondition Failed", "", ""), Precondition::Absent).await;
+        let (outcome, request) = put(response("412 Precondition Failed", "", ""), Precondition::Absent).await;
         assert_eq!(outcome.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
         assert_eq!(put(response("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);

@@ -102,8 +102,11 @@ impl Members {
     pub(super) async fn token(&self, settings: &Settings) -> anyhow::Result<Secret> {
         let info = self.roster_at(&self.addresses[0], settings).await?;
         let roster = Roster::decode(&BASE64.decode(info.roster.context("that cluster has no roster")?)?)?;
-        let token =
-            Token::new(self.join_token_seed(self.own_name()), roster.authority().root, vec![self.founder_address.clone()]);
+        let token = Token::new(
+            self.join_token_seed(self.own_name()),
+            roster.authority().root,
+            vec![self.founder_address.clone()],
+        );
         ensure!(
             roster.invitation(token.key().id()).is_some(),
             "{} has not invited {} yet",
@@ -132,7 +135,14 @@ impl Members {
                     key_file.exists(),
                     "{name} cannot be invited without the recovery key. Run `hayloft invite {name} --gateway`, and start it with that token"
                 );
-                machines::invite_member(client, name, &self.founder_address, &key_file, self.join_token_seed(name)).await?;
+                machines::invite_member(
+                    client,
+                    name,
+                    &self.founder_address,
+                    &key_file,
+                    self.join_token_seed(name),
+                )
+                .await?;
             }
             expected.extend(machine.is_none_or(|machine| !machine.removed).then(|| name.clone()));
         }

@@ -1,7 +1,7 @@
 //! Creates missing declared keys and buckets. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
 
 use super::declared::{Anonymous, Bucket, Declared, Key};
-use crate::client::{Client, ClientError, found};
+use crate::client::{Client, ClientError, none_if_not_found};
 use anyhow::{Context as _, ensure};
 use hayloft_common::config::Secret;
 use hayloft_proto::admin::{
@@ -32,7 +32,7 @@ pub(super) async fn apply(client: &Client, declared: &Declared) -> anyhow::Resul
 
 async fn find_key(client: &Client, id: &str) -> Result<Option<KeyInfo>, ClientError> {
     let key = client.get_as(Endpoint::GetKeyInfo, &[("id", id), ("showSecretKey", "true")]).await;
-    found(key.map(|(_, key)| key))
+    none_if_not_found(key.map(|(_, key)| key))
 }
 
 async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
@@ -68,7 +68,7 @@ async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
 }
 
 async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
-    if let Some(bucket) = found(client.bucket_named(name).await)? {
+    if let Some(bucket) = none_if_not_found(client.bucket_named(name).await)? {
         return Ok(bucket);
     }
     match client.create_bucket(name).await {

@@ -131,7 +131,8 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
     let is_edited = write_files(&gateway, &mut files, roster)?;
     outcome.changes.extend(files.commit());
     let needs_restart = is_edited || gateway.info.gateway_id != id;
-    let can_restart_service = !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
+    let can_restart_service =
+        !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
     let is_restarted = needs_restart
         && can_restart_service
         && services::restart(&gateway.paths, Kind::Gateway, &mut outcome).await? == Started::Yes;

@@ -130,8 +130,12 @@ pub(super) fn check(
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
     let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
-    let constraints =
-        AccessConstraints { root: &root.real, unmounted, is_sandboxed, user: files.users.planned_node(paths) };
+    let constraints = AccessConstraints {
+        root: &root.real,
+        unmounted,
+        is_sandboxed,
+        user: files.users.planned_node(paths),
+    };
     if paths.meta.is_some() {
         constraints.check(&metadata)?;
         check_directory(&metadata, paths, exists(&paths.key(Kind::Storage))?)?;

@@ -118,7 +118,8 @@ async fn enrol(
         return restore_nodes(options, installer, &mut plan, &key, restorable, peers).await;
     }
     let default_authority = local_roster.as_ref().map_or(key.authority(), Roster::authority);
-    let authority = Authority { cluster: options.cluster_id.unwrap_or(default_authority.cluster), ..default_authority };
+    let authority =
+        Authority { cluster: options.cluster_id.unwrap_or(default_authority.cluster), ..default_authority };
     adopt::check_cluster(plan.used_disks(), authority.cluster)?;
     anyhow::ensure!(can_find_cluster, NO_CLUSTER);
     if !plan.used_disks().is_empty() {
@@ -272,7 +273,8 @@ async fn finish(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyh
         .iter()
         .map(redundant::node_id)
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let has_contact = client.status().await?.nodes.iter().any(|node| node.is_up && !local_nodes.contains(&node.id));
+    let has_contact =
+        client.status().await?.nodes.iter().any(|node| node.is_up && !local_nodes.contains(&node.id));
     let mut signer = Signer::new(&client, options.recovery_key_file.as_deref()).await?;
     let removal =
         installer.machine.gateway.id().and_then(|gateway| reinstall::lost_gateways(signer.roster(), gateway));

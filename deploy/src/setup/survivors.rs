@@ -74,7 +74,8 @@ pub(super) async fn merged_roster(
     for problem in problems {
         outcome.warn(problem);
     }
-    let saved_peers = saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
+    let saved_peers =
+        saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
     let saved_peers: Vec<_> =
         saved_peers.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
     // Gossip with each node to discover the others. Errors are ignored, because only the nodes that send a roster are used below.

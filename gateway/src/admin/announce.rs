@@ -97,7 +97,7 @@ impl Announcer {
     }
 
     /// Adds a listener's request metrics to the announced traffic.
-    pub fn count(&self, metrics: ApiMetrics) {
+    pub fn add_traffic_source(&self, metrics: ApiMetrics) {
         self.sources.lock().push(metrics);
     }
 

@@ -177,8 +177,9 @@ impl Admin {
     }
 
     pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
-        let local =
-            request.local_alias.map(|local| (KeyId(local.access_key_id), local.alias, permissions_from_api(local.allow)));
+        let local = request
+            .local_alias
+            .map(|local| (KeyId(local.access_key_id), local.alias, permissions_from_api(local.allow)));
         let new = NewBucket {
             global_alias: request.global_alias,
             allow: local
@@ -330,7 +331,11 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn allow(&self, request: BucketKeyPermissions, grant: bool) -> AdminResult<BucketInfo> {
+    pub(super) async fn change_permissions(
+        &self,
+        request: BucketKeyPermissions,
+        grant: bool,
+    ) -> AdminResult<BucketInfo> {
         let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
         if grant {
             self.gateway.control.allow(id, &key, permissions_from_api(request.permissions)).await?;

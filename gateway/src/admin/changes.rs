@@ -197,7 +197,7 @@ fn shorten(text: String) -> String {
 
 impl Admin {
     /// Describes what a call will change. Must run before the change, because a deleted item has no name.
-    pub(super) async fn change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
+    pub(super) async fn describe_change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
         if is_read_only(endpoint) {
             return None;
         }

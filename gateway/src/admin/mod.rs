@@ -327,10 +327,10 @@ impl Admin {
         let omits_extensions = strict::omits_extensions(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, caller };
-        let audit_description = self.change(endpoint, &call).await;
+        let audit_description = self.describe_change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
-        if let Some(description) =
-            audit_description.and_then(|description| self.with_outcome(endpoint, description, &call, &response))
+        if let Some(description) = audit_description
+            .and_then(|description| self.with_outcome(endpoint, description, &call, &response))
         {
             self.log_change(endpoint, &call, description).await;
         }
@@ -400,8 +400,8 @@ impl Admin {
             Endpoint::DeleteBucket => json(&self.delete_bucket(call.required_param("id")?).await?),
             Endpoint::AddBucketAlias => json(&self.add_alias(call.json()?).await?),
             Endpoint::RemoveBucketAlias => json(&self.remove_alias(call.json()?).await?),
-            Endpoint::AllowBucketKey => json(&self.allow(call.json()?, true).await?),
-            Endpoint::DenyBucketKey => json(&self.allow(call.json()?, false).await?),
+            Endpoint::AllowBucketKey => json(&self.change_permissions(call.json()?, true).await?),
+            Endpoint::DenyBucketKey => json(&self.change_permissions(call.json()?, false).await?),
             Endpoint::LaunchRepairOperation => json(&self.launch_repair(call).await?),
             Endpoint::ListWorkers => json(&self.list_workers(call).await?),
             Endpoint::GetWorkerInfo => json(&self.worker_info(call).await?),

@@ -313,7 +313,9 @@ impl Admin {
             let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
             has_left || cluster.pool().trust().role_of(node).is_err()
         };
-        let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, verify_block).await {
+        let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, verify_block)
+            .await
+        {
             Ok(_) => {
                 return Err(AdminError::bad_request(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"

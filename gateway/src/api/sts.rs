@@ -86,11 +86,11 @@ impl<H: Handler> WithSts<H> {
         };
         let now_secs = self.env.wall_millis() / 1000;
         let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
-        let Caller { key, session, proof, .. } = caller.map_err(PipelineError::from)?;
+        let Caller { key, session, auth_source, .. } = caller.map_err(PipelineError::from)?;
         let key = key.ok_or_else(|| S3Error::from(PipelineError::Auth(auth::AuthError::Anonymous)))?;
         access_log::annotate(|request| request.access_key = Some(key.id.to_string()));
 
-        if proof != AuthSource::Header {
+        if auth_source != AuthSource::Header {
             let text = "A presigned URL does not sign the request's body. Use the Authorization header.";
             return Err(S3Error::access_denied(text));
         }
@@ -229,7 +229,8 @@ fn error_document(error: &S3Error, id: &str) -> XmlWriter {
 
 impl<H: Handler> Handler for WithSts<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
-        let content_type = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let content_type =
+            request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
         let is_sts = request.method() == Method::POST
             && request.uri().path() == "/"
             && content_type.starts_with(b"application/x-www-form-urlencoded");

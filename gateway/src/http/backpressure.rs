@@ -40,13 +40,17 @@ impl<'a> Backpressure<'a> {
     }
 
     pub(super) async fn watch(mut self, body: &ReadProgress, socket: &Socket) -> Infallible {
-        let (mut bytes_read, mut checks_since_interim, mut checks_without_read, mut is_enlarged) = (0, 0, 0, false);
+        let (mut bytes_read, mut checks_since_interim, mut checks_without_read, mut is_enlarged) =
+            (0, 0, 0, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             checks_since_interim += 1;
             let has_progressed = std::mem::replace(&mut bytes_read, body.bytes()) != bytes_read;
-            checks_without_read =
-                if has_progressed || body.has_ended() || body.is_waiting_for_client() { 0 } else { checks_without_read + 1 };
+            checks_without_read = if has_progressed || body.has_ended() || body.is_waiting_for_client() {
+                0
+            } else {
+                checks_without_read + 1
+            };
             if body.is_waiting_for_client() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;

@@ -157,7 +157,8 @@ impl Migration {
             self.backoffs.lock().insert(id, Backoff { settings: fetch_settings(&settings.row), ..*backoff });
             return Ok(Work::Done);
         }
-        let progress = progress::of_gateways(&settings.row).remove(&self.own_record_number).unwrap_or_default();
+        let progress =
+            progress::of_gateways(&settings.row).remove(&self.own_record_number).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
         let round = Round {
@@ -277,7 +278,8 @@ impl Round<'_> {
         if current().await?.is_none() {
             return Ok(None);
         }
-        let mut own_lease = Lease::new(self.bucket.id(), self.own_record_number, self.state.lock().progress.clone());
+        let mut own_lease =
+            Lease::new(self.bucket.id(), self.own_record_number, self.state.lock().progress.clone());
         own_lease.renew(self.gateway).await?;
         let Some(settings) = current().await? else { return Ok(None) };
         let mut alive = live_progress(&settings.row, own_lease.record.seen_ms);

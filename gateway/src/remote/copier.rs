@@ -171,7 +171,10 @@ impl Copier {
     }
 
     /// The first `missing` attribute that the store is not known to refuse or drop. Such an attribute is a real difference.
-    async fn first_unexpectedly_missing(&self, missing: &Attributes) -> Result<Option<Attribute>, DomainError> {
+    async fn first_unexpectedly_missing(
+        &self,
+        missing: &Attributes,
+    ) -> Result<Option<Attribute>, DomainError> {
         if !missing.is_subset(&self.unsupported.lock()) {
             let recorded = self.journal.unsupported().await?;
             self.unsupported.lock().extend(recorded);
@@ -202,7 +205,8 @@ impl Copier {
             let idle_ms = now_ms.saturating_sub(upload.updated_ms);
             let is_stale = match upload.state {
                 UploadState::Resumable => {
-                    idle_ms > MAX_UPLOAD_IDLE_MS || !self.is_upload_needed(&upload, is_queued(&upload.key)).await?
+                    idle_ms > MAX_UPLOAD_IDLE_MS
+                        || !self.is_upload_needed(&upload, is_queued(&upload.key)).await?
                 }
                 UploadState::Abandoned => true,
                 UploadState::AbortRefused => idle_ms > ABORT_RETRY_MS,
@@ -273,7 +277,8 @@ impl Copier {
         }
         let mut missing = Attributes::new();
         for (name, _) in user_headers(local_object).symmetric_difference(&user_headers(&remote_object)) {
-            let Some(attribute) = Attribute::of_header(name).filter(|_| remote_object.header(name).is_none()) else {
+            let Some(attribute) = Attribute::of_header(name).filter(|_| remote_object.header(name).is_none())
+            else {
                 return Ok(Compared::Differs(Difference::Header((*name).to_owned())));
             };
             missing.insert(attribute);
@@ -312,17 +317,26 @@ impl Copier {
         Ok(local_object.size == 0
             || local_object.etag == remote_object.etag
             || self.remote.is_copy_of(key, &local_object.etag).await?
-            || hex::encode(digest::<Md5>(self.content(key, local_object, 0..u64::MAX)).await?) == remote_object.etag)
+            || hex::encode(digest::<Md5>(self.content(key, local_object, 0..u64::MAX)).await?)
+                == remote_object.etag)
     }
 
     /// Downloads both sides, and compares their bytes.
-    pub(crate) async fn has_same_bytes(&self, key: &str, local_object: &ObjectVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn has_same_bytes(
+        &self,
+        key: &str,
+        local_object: &ObjectVersion,
+    ) -> Result<bool, DomainError> {
         let Some(remote) = self.remote.open(key, None, None).await? else { return Ok(false) };
         are_equal(self.content(key, local_object, 0..u64::MAX), remote.body).await
     }
 
     /// Whether the remote object may be deleted. Call right before deleting: a client may have written the key since it was listed.
-    pub(crate) async fn is_deleted(&self, key: &str, remote_object: &ObjectVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn is_deleted(
+        &self,
+        key: &str,
+        remote_object: &ObjectVersion,
+    ) -> Result<bool, DomainError> {
         if self.origin().await?.is_some()
             && let Some(date) = self.overlay.deletion_date(&self.bucket, key).await?
             && self.overlay.is_newer_in_origin(remote_object.modified_ms, date)

@@ -175,8 +175,13 @@ pub(crate) async fn authorize(
     right: Right,
 ) -> Result<Arc<Bucket>, DomainError> {
     let key = Some(gateway.control.key(key).await?);
-    let caller =
-        Caller { key, session: None, payload: Payload::Unsigned, proof: AuthSource::Header, signature: None };
+    let caller = Caller {
+        key,
+        session: None,
+        payload: Payload::Unsigned,
+        auth_source: AuthSource::Header,
+        signature: None,
+    };
     let requester = Requester::new(caller, &http::HeaderMap::new(), &request_info(""), 0);
     let wanted = AccessRequest::new(requester, name, Action { name: "s3:DeleteBucket", right });
     Ok(authorize::authorize(gateway, wanted).await?.bucket().clone())

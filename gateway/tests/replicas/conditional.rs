@@ -40,7 +40,7 @@ impl Operation {
     ) -> Self {
         let companion_writes =
             CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
-        let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
+        let mut proposer = Proposer::new(tried.and_then(|tried| tried.unacked_rows.into_iter().next()));
         proposer.raise(floor);
         Self {
             state,
@@ -208,8 +208,8 @@ impl Conditional for Operation {
         self.proposer.has_sent_attempt()
     }
 
-    fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.companion_writes.withdraw(rows);
+    fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>) {
+        self.companion_writes.set_compensating_rows(rows);
     }
 
     fn allow_reapply(&mut self) {

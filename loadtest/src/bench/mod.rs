@@ -66,7 +66,7 @@ pub async fn run(env: &Env, args: &BenchArgs) -> Result<()> {
     let meter = Meter::new(String::new(), env.clone(), s3, roles);
     let result = cases::all(&meter, args, &mut report.cases).await;
     if !report.cases.is_empty() {
-        let mut table = Table::new(crate::report::HEADS.map(str::to_owned));
+        let mut table = Table::new(crate::report::CASE_HEADERS.map(str::to_owned));
         for case in &report.cases {
             table.row(case.row());
         }

@@ -29,7 +29,7 @@ pub struct NodeView {
     /// Live references to blocks.
     pub references: BTreeSet<(Hash, VersionId)>,
     /// The versions of live objects and of the parts of open uploads, with their blocks if the row itself lists them.
-    pub wanted: BTreeMap<VersionId, BTreeSet<Hash>>,
+    pub live_versions: BTreeMap<VersionId, BTreeSet<Hash>>,
     /// The versions of live manifest rows, with the blocks they list.
     pub manifests: BTreeMap<VersionId, BTreeSet<Hash>>,
     /// The blocks in the node's index, each with a description of its defect if the copy is bad.
@@ -43,7 +43,7 @@ pub struct NodeView {
     /// The bytes in the spool, where a witness node holds blocks temporarily.
     pub spool_used: u64,
     /// Orphaned block files: they are on disk but not in the index, and should have been removed by now.
-    pub strays: Vec<Hash>,
+    pub orphaned_files: Vec<Hash>,
     /// Blocks that are queued to be checked or trimmed.
     pub unchecked: BTreeSet<Hash>,
     /// Other work in the queue by kind.

@@ -17,9 +17,9 @@ pub fn copies(view: &ClusterView) -> Vec<String> {
         }
     };
     let live_versions: BTreeSet<VersionId> =
-        view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
+        view.nodes.iter().flat_map(|node| node.live_versions.keys().copied()).collect();
     for node in &view.nodes {
-        node.wanted.iter().for_each(|(version, blocks)| need(*version, blocks));
+        node.live_versions.iter().for_each(|(version, blocks)| need(*version, blocks));
         // Match manifests against the live versions of all nodes, because a manifest and its object row may be on different nodes.
         let manifests = node.manifests.iter().filter(|(version, _)| live_versions.contains(version));
         manifests.for_each(|(version, blocks)| need(*version, blocks));
@@ -66,7 +66,7 @@ mod tests {
     fn missing_references_and_missing_or_bad_copies_are_found() {
         let mut view = cluster(3);
         let (block, version) = (Hash::of(b"block"), VersionId::default());
-        view.nodes[0].wanted.insert(version, BTreeSet::from([block]));
+        view.nodes[0].live_versions.insert(version, BTreeSet::from([block]));
         for node in &mut view.nodes {
             node.references.insert((block, version));
             node.copies.insert(block, None);
@@ -88,7 +88,7 @@ mod tests {
         let layout = &mut view.layout.current;
         let by_node = |node: &u16| Share::Fragment(*node as u8);
         layout.shares = layout.assignment.iter().map(|set| set.iter().map(by_node).collect()).collect();
-        view.nodes[0].wanted.insert(version, BTreeSet::from([block]));
+        view.nodes[0].live_versions.insert(version, BTreeSet::from([block]));
         for (index, node) in (0..).zip(&mut view.nodes) {
             node.references.insert((block, version));
             node.copies.insert(block, None);

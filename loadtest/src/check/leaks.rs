@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// leaks only if `uncommitted` is set.
 pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
     let live_versions: BTreeSet<VersionId> =
-        view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
+        view.nodes.iter().flat_map(|node| node.live_versions.keys().copied()).collect();
     let mut violations = Vec::new();
     for node in &view.nodes {
         let name = &node.name;
@@ -19,7 +19,9 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
             }
         }
         if uncommitted {
-            for (block, version) in node.references.iter().filter(|(_, version)| !live_versions.contains(version)) {
+            for (block, version) in
+                node.references.iter().filter(|(_, version)| !live_versions.contains(version))
+            {
                 violations.push(format!("{name}: reference of unwanted version {version} to block {block}"));
             }
             for version in node.manifests.keys().filter(|version| !live_versions.contains(version)) {
@@ -33,7 +35,7 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
         if node.spool_used > 0 {
             violations.push(format!("{name}: {} bytes in the spool", node.spool_used));
         }
-        for block in &node.strays {
+        for block in &node.orphaned_files {
             violations.push(format!("{name}: a file of block {block} that the index does not know"));
         }
         for block in &node.unchecked {
@@ -68,7 +70,7 @@ mod tests {
         view.nodes[0].copies.insert(block, None);
         assert_eq!(leaks(&view, false), Vec::<String>::new());
         assert_eq!(leaks(&view, true).len(), 1);
-        view.nodes[1].wanted.insert(version, BTreeSet::new());
+        view.nodes[1].live_versions.insert(version, BTreeSet::new());
         assert_eq!(leaks(&view, true), Vec::<String>::new());
         view.nodes[0].references.clear();
         assert!(leaks(&view, true)[0].contains("without a reference"));

@@ -142,7 +142,8 @@ impl Checker<'_> {
             }
             VersionOp::ReadObject(None) => {
                 let objects = self.required(event).into_iter().filter(|(_, is_marker)| !is_marker);
-                let lost = objects.map(|(version, _)| version).find(|v| !self.may_have_newer_marker(*v, event))?;
+                let lost =
+                    objects.map(|(version, _)| version).find(|v| !self.may_have_newer_marker(*v, event))?;
                 Some(format!(
                     "there is no object, though version {lost} exists and no delete marker is newer"
                 ))

@@ -13,7 +13,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 const MINUTE_MS: i64 = 60_000;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
-    setup.gateways(2).await?;
+    setup.require_gateways(2).await?;
     let (ctx, prefix) = setup.workload_context("clock");
     let keys = Keys::new(&prefix, args.keys.clamp(4, 40));
     let unskewed = ctx.with_client(setup.s3.pinned(0));

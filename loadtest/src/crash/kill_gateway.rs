@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
-    setup.gateways(2).await?;
+    setup.require_gateways(2).await?;
     let (ctx, prefix) = setup.workload_context("kill-gateway");
     let keys = Keys::new(&prefix, 1);
     let key = keys.name(0);

@@ -69,7 +69,8 @@ impl Preset {
             ensure!(known.contains(&name.as_str()), "no fault `{name}`: {}", known.join(", "));
         }
         let is_listed = |names: &[String], name: &str| names.iter().any(|listed| listed == name);
-        choices.retain(|(_, name, _)| (only.is_empty() || is_listed(only, name)) && !is_listed(without, name));
+        choices
+            .retain(|(_, name, _)| (only.is_empty() || is_listed(only, name)) && !is_listed(without, name));
         Ok(Self { choices, overlaps: true, fault_ms: 500..8_000, after_ms: 100..3_000, ..Self::default() })
     }
 

@@ -102,7 +102,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
     let mut runs = Vec::new();
     let scale = Scale { objects: 500, keys: 1000, volumes: 1 };
     let plan = Plan {
-        pace: LoadMode::Closed(args.clients),
+        load_mode: LoadMode::Closed(args.clients),
         warm_up: Duration::from_secs_f64((args.seconds / 5.0).min(2.0)),
         measured: Duration::from_secs_f64(args.seconds),
         seed: 1,
@@ -120,7 +120,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
             let (samples, errors) = engine::run(&subject.target, &work, plan).await?;
             let mut run = series::summary(&samples, plan.measured)?;
             (run.store, run.workload) = (subject.name.clone(), format!("mixed {}", round + 1));
-            (run.pace, run.error_kinds) = (plan.pace.to_string(), errors);
+            (run.pace, run.error_kinds) = (plan.load_mode.to_string(), errors);
             let Run { store, ops_per_second, failed, .. } = &run;
             println!("{store} round {}: {ops_per_second:.1} requests/s, {failed} failed", round + 1);
             runs.push(run);
@@ -160,7 +160,8 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 fn rounds_table(runs: &[Run]) -> Table {
     let mut table = Table::new(["mixed load, median of rounds", "A", "B", "B/A"].map(str::to_owned));
     let mut row = |name: &str, value: &dyn Fn(&Run) -> f64| {
-        let median_of = |store: &str| median(runs.iter().filter(|run| run.store == store).map(value).collect());
+        let median_of =
+            |store: &str| median(runs.iter().filter(|run| run.store == store).map(value).collect());
         let (a, b) = (median_of("A"), median_of("B"));
         table.row(vec![name.to_owned(), format!("{a:.2}"), format!("{b:.2}"), ratio(a, b)]);
     };

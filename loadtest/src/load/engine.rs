@@ -43,7 +43,7 @@ impl fmt::Display for LoadMode {
 /// How a load is run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    pub pace: LoadMode,
+    pub load_mode: LoadMode,
     /// Requests in this initial period are not measured.
     pub warm_up: Duration,
     pub measured: Duration,
@@ -90,10 +90,10 @@ pub async fn run(
     work: &WorkloadGenerator,
     plan: Plan,
 ) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
-    if let LoadMode::Open(rate) = plan.pace {
+    if let LoadMode::Open(rate) = plan.load_mode {
         ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests per second is out of range");
     }
-    let workers = match plan.pace {
+    let workers = match plan.load_mode {
         LoadMode::Closed(clients) => clients,
         LoadMode::Open(_) => OPEN_LOOP_WORKERS,
     };
@@ -131,7 +131,7 @@ async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<Stri
     let (mut samples, mut errors) = (Vec::new(), BTreeMap::new());
     loop {
         let now = env.now().saturating_sub(*begun);
-        let due = match plan.pace {
+        let due = match plan.load_mode {
             LoadMode::Closed(_) => now,
             LoadMode::Open(rate) => {
                 let number = next.fetch_add(1, Ordering::Relaxed);

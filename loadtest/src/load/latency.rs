@@ -82,7 +82,8 @@ const OPERATIONS: [(&str, Kind, u64, f64); 21] = [
     ("first byte, 10 MiB", Kind::FirstByte(10 << 20), 10, 1.0),
 ];
 /// Optional, because large objects take long on slow links.
-const LARGE_OBJECT_OPERATION: (&str, Kind, u64, f64) = ("first byte, 100 MiB", Kind::FirstByte(100 << 20), 5, 1.0);
+const LARGE_OBJECT_OPERATION: (&str, Kind, u64, f64) =
+    ("first byte, 100 MiB", Kind::FirstByte(100 << 20), 5, 1.0);
 
 /// A store under test.
 pub struct Subject {
@@ -217,11 +218,17 @@ impl OperationRunner<'_> {
 }
 
 /// Measures the latency of each selected operation on each store.
-pub async fn measure(env: &Env, subjects: &[Subject], options: &LatencyOptions<'_>) -> Result<Vec<Operation>> {
+pub async fn measure(
+    env: &Env,
+    subjects: &[Subject],
+    options: &LatencyOptions<'_>,
+) -> Result<Vec<Operation>> {
     let LatencyOptions { calls, large, only, pause } = *options;
     let mut operations = Vec::new();
     let base = format!("latency-{:x}/", env.random_u64());
-    for (number, (name, kind, percent, budget)) in OPERATIONS.iter().chain(large.then_some(&LARGE_OBJECT_OPERATION)).enumerate() {
+    for (number, (name, kind, percent, budget)) in
+        OPERATIONS.iter().chain(large.then_some(&LARGE_OBJECT_OPERATION)).enumerate()
+    {
         if !only.is_empty() && !only.iter().any(|text| name.contains(text.as_str())) {
             continue;
         }

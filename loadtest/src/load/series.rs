@@ -1,6 +1,6 @@
 //! Aggregates request samples into per-second series, percentiles and verdicts. Pure.
 
-use crate::report::{LatencyStats, Mark, Run, Second};
+use crate::report::{LatencyStats, Run, RunEvent, Second};
 use anyhow::{Context as _, Result};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
 ///
 /// No request may fail after one retry. Latency must also recover within five seconds of each event: from then until the next event, the
 /// p99 may be at most 1.5 times the p99 before the first event.
-pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
+pub fn evaluate(samples: &[Sample], marks: &[RunEvent], measured: Duration) -> Result<(Vec<String>, bool)> {
     let Some(first) = marks.first() else { return Ok((Vec::new(), true)) };
     let within = |from: f64, to: f64| {
         samples.iter().filter(move |sample| (from..to).contains(&sample.at.as_secs_f64()))
@@ -167,12 +167,13 @@ mod tests {
     /// Samples of 100 requests per second for 30 s. They take 100 ms, except for a period of `seconds` from `slow_start_ms` ms on, when they take
     /// 900 ms.
     fn load(slow_start_ms: u64, seconds: u64) -> Vec<Sample> {
-        let took = |at: u64| if (slow_start_ms..slow_start_ms + seconds * 1000).contains(&at) { 900 } else { 100 };
+        let took =
+            |at: u64| if (slow_start_ms..slow_start_ms + seconds * 1000).contains(&at) { 900 } else { 100 };
         (0..3000).map(|number| sample(number * 10, took(number * 10))).collect()
     }
 
-    fn marks(at: &[f64]) -> Vec<Mark> {
-        at.iter().map(|at_s| Mark { at_s: *at_s, text: "cut x".into() }).collect()
+    fn marks(at: &[f64]) -> Vec<RunEvent> {
+        at.iter().map(|at_s| RunEvent { at_s: *at_s, text: "cut x".into() }).collect()
     }
 
     const MEASURED: Duration = Duration::from_secs(30);

@@ -254,9 +254,10 @@ impl WorkloadGenerator {
         let prefix = &self.prefix;
         let round = step / 12;
         match step % 12 {
-            pack @ 0..8 => {
-                Op::Put { key: format!("{prefix}data/{pack:02}/{client_id}-{round}-{pack}"), size: CHUNK_SIZE }
-            }
+            pack @ 0..8 => Op::Put {
+                key: format!("{prefix}data/{pack:02}/{client_id}-{round}-{pack}"),
+                size: CHUNK_SIZE,
+            },
             8 => Op::Put { key: format!("{prefix}index/{client_id}-{round}"), size: 100 << 10 },
             9 => Op::Put { key: format!("{prefix}snapshots/{client_id}-{round}"), size: 1 << 10 },
             10 => Op::List { prefix: format!("{prefix}data/"), delimiter: false },
@@ -294,7 +295,10 @@ impl WorkloadGenerator {
             return Op::Lock { key, lease: Lease { holder: format!("machine-{machine}-{term}") } };
         }
         if step % STEPS_PER_MERGE == STEPS_PER_MERGE - 1 {
-            return Op::MergeChunk { key: self.chunk(volume, random.random_range(0..CHUNKS_PER_VOLUME)), size: CHUNK_SIZE };
+            return Op::MergeChunk {
+                key: self.chunk(volume, random.random_range(0..CHUNKS_PER_VOLUME)),
+                size: CHUNK_SIZE,
+            };
         }
         let chunk = self.chunk(volume, random.random_range(0..CHUNKS_PER_VOLUME));
         let from = random.random_range(0..CHUNK_SIZE / SECTOR) * SECTOR;

@@ -2,7 +2,7 @@
 //! serves S3, as in a typical deployment.
 
 use super::daemon::{Daemon, command, output, wait, wait_until_usable, write_private};
-use super::{BUCKET, Running, access};
+use super::{BUCKET, Running, new_client_settings};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::fmt::Write as _;
@@ -112,7 +112,7 @@ impl Garage<'_> {
             .await?;
         }
         self.run(first, &["layout", "apply", "--version", "1"]).await?;
-        let settings = access(env, self.nodes.iter().map(|node| node.s3.clone()), REGION);
+        let settings = new_client_settings(env, self.nodes.iter().map(|node| node.s3.clone()), REGION);
         let (id, key) = (settings.access_key.as_str(), settings.secret_key.as_str());
         wait(&mut daemons, "a key to be imported", async || {
             self.run(first, &["key", "import", "--yes", "-n", BUCKET, id, key]).await.map(|_| ())

@@ -2,7 +2,7 @@
 //! half the shards, and doubles the stored size.
 
 use super::daemon::{Daemon, wait_until_usable};
-use super::{Running, access, create_bucket, free_addresses};
+use super::{Running, create_bucket, free_addresses, new_client_settings};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::path::Path;
 /// Starts the nodes in `dir`, and waits until a client can use them.
 pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -> Result<Running> {
     let addresses = free_addresses(nodes)?;
-    let settings = access(env, addresses.clone(), "us-east-1");
+    let settings = new_client_settings(env, addresses.clone(), "us-east-1");
     let homes: Vec<_> = (1..=nodes).map(|node| dir.join(format!("node{node}"))).collect();
     let disks = addresses.iter().zip(&homes).map(|(address, home)| {
         let disk = home.join("disk").to_string_lossy().into_owned();

@@ -28,7 +28,11 @@ pub(crate) struct Running {
 }
 
 /// Client settings for these addresses (`host:port`), with a new random access key in a format that all the stores accept.
-pub(crate) fn access(env: &Env, addresses: impl IntoIterator<Item = String>, region: &str) -> Settings {
+pub(crate) fn new_client_settings(
+    env: &Env,
+    addresses: impl IntoIterator<Item = String>,
+    region: &str,
+) -> Settings {
     Settings {
         endpoints: addresses.into_iter().map(|address| format!("http://{address}")).collect(),
         access_key: format!("GK{}", hex::encode(env.random_bytes::<12>())),

@@ -2,7 +2,7 @@
 //! is not replicated.
 
 use super::daemon::{Daemon, wait_until_usable, write_private};
-use super::{BUCKET, Running, access, create_bucket, free_ports};
+use super::{BUCKET, Running, create_bucket, free_ports, new_client_settings};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -50,7 +50,7 @@ async fn disable_extra_services(program: &Path) -> Result<Vec<String>> {
 /// Starts a cluster in `dir` with replication factor `copies`, and waits until a client can use it.
 pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) -> Result<Running> {
     let ports = free_ports(6 + 2 * copies)?;
-    let settings = access(env, [format!("127.0.0.1:{}", ports[4])], "us-east-1");
+    let settings = new_client_settings(env, [format!("127.0.0.1:{}", ports[4])], "us-east-1");
     let keys = dir.join("s3.json");
     write_private(&keys, &identities(&settings.access_key, &settings.secret_key))?;
     let mut daemons = Vec::new();

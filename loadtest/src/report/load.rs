@@ -69,7 +69,7 @@ pub struct Run {
     pub error_kinds: BTreeMap<String, u64>,
     pub series: Vec<Second>,
     #[serde(default)]
-    pub marks: Vec<Mark>,
+    pub marks: Vec<RunEvent>,
     #[serde(default)]
     pub verdicts: Vec<String>,
 }
@@ -88,7 +88,7 @@ pub struct Second {
 
 /// An event during a run, such as an injected fault.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct RunEvent {
     pub at_s: f64,
     pub text: String,
 }

@@ -6,10 +6,10 @@ mod machine;
 mod result;
 mod table;
 
-pub use load::{LatencyStats, Mark, Operation, Run, Second};
+pub use load::{LatencyStats, Operation, Run, RunEvent, Second};
 pub use machine::Machine;
+pub(crate) use result::{CASE_HEADERS, ratio};
 pub use result::{Case, Latency, Report, RoleUsage, compare};
-pub(crate) use result::{HEADS, ratio};
 pub use table::{Table, bytes_text, duration_text};
 
 use anyhow::{Context as _, Result};

@@ -72,7 +72,7 @@ pub struct Report {
 }
 
 /// Column headers of [`Case::row`].
-pub(crate) const HEADS: [&str; 10] =
+pub(crate) const CASE_HEADERS: [&str; 10] =
     ["case", "ops", "errors", "op/s", "MB/s", "p50", "p90", "p99", "max", "CPU µs/op (s/GB)"];
 
 impl Case {

@@ -20,7 +20,7 @@ pub(super) fn behind_nat<F: Future<Output = ()>>(
 ) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
-        knobs.nat = Nat { closed: vec![0, 1, 2], inbound };
+        knobs.nat = Nat { hosts: vec![0, 1, 2], inbound };
         for zone in zones {
             knobs.add_bridge(*zone, 0);
         }

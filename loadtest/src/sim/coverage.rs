@@ -54,7 +54,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("signatures from the start", knobs.members.signatures == Signatures::FromStart),
         ("switch to signatures", knobs.members.signatures == Signatures::Later),
         ("lying bridge", knobs.members.liars.len() > 1),
-        ("nat", !knobs.nat.closed.is_empty()),
+        ("nat", !knobs.nat.hosts.is_empty()),
         ("thin links", knobs.thin.is_some()),
         ("feed", knobs.feed.is_some()),
         ("webhook", knobs.feed.is_some_and(|feed| feed.has_webhook)),

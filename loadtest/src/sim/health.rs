@@ -79,7 +79,7 @@ fn reports_zone_tolerance(health: &ClusterHealth, has_nat: bool) -> bool {
 async fn run(ctx: &SimContext, trial: &Trial) -> Option<Vec<String>> {
     let (world, gateway) = (&ctx.world, trial.gateway);
     let daemon = world.running_gateway(gateway)?;
-    let has_nat = !world.knobs.nat.closed.is_empty();
+    let has_nat = !world.knobs.nat.hosts.is_empty();
     let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
     if let Some(host) = trial.loses_metadata {
         world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
@@ -158,7 +158,7 @@ mod tests {
     /// The nodes 1 and 2 are behind NAT. Zone 0, with the nodes 0 and 3, is stopped as soon as the status allows it.
     fn after_losing_two_bridges(has_third_bridge: bool) -> Option<Vec<String>> {
         let change = |knobs: &mut Knobs| {
-            (knobs.victims, knobs.roles, knobs.nat.closed) = (None, 4, vec![1, 2]);
+            (knobs.victims, knobs.roles, knobs.nat.hosts) = (None, 4, vec![1, 2]);
             knobs.gateways[0].zone = 1;
             knobs.add_node(0, 0);
             if has_third_bridge {

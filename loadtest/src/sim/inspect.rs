@@ -290,7 +290,7 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
             && index.get(&hash).is_none_or(|known| !known.same_address(&location))
             && !is_retained(&hash, &location)
         {
-            out.strays.push(hash);
+            out.orphaned_files.push(hash);
         }
     }
 }
@@ -372,7 +372,7 @@ impl Reader<'_> {
                     Some(ObjectData::Blocks(blocks)) => blocks.iter().map(|block| block.hash).collect(),
                     _ => BTreeSet::new(),
                 };
-                this.out.wanted.insert(version.blocks_id(), blocks);
+                this.out.live_versions.insert(version.blocks_id(), blocks);
             }
             Ok(())
         })?;
@@ -390,7 +390,7 @@ impl Reader<'_> {
             this.count(&row, &key);
             if let Some(version) = row.live().filter(|_| open.contains(&row.upload)) {
                 let blocks = version.blocks.iter().map(|block| block.hash).collect();
-                this.out.wanted.insert(version.id, blocks);
+                this.out.live_versions.insert(version.id, blocks);
             }
             Ok(())
         })?;

@@ -22,8 +22,8 @@ const PER_BLOCK: Duration = Duration::from_secs(1);
 pub(super) fn must_be_served(world: &World, gateway: usize) -> bool {
     let knobs = &world.knobs;
     let (affected, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
-    let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host))
-        && affected.iter().any(|host| !knobs.is_closed(*host));
+    let bridge_may_fail = healthy.iter().any(|host| knobs.is_behind_nat(*host))
+        && affected.iter().any(|host| !knobs.is_behind_nat(*host));
     knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 

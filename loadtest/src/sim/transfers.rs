@@ -62,7 +62,8 @@ pub(super) async fn run(ctx: &SimContext) {
     }
     let random = &mut ctx.world.rng("transfers");
     let name = random.random::<u16>();
-    let [multipart_writer, put_writer, reader] = [(); 3].map(|()| random.random_range(0..ctx.world.knobs.gateways.len()));
+    let [multipart_writer, put_writer, reader] =
+        [(); 3].map(|()| random.random_range(0..ctx.world.knobs.gateways.len()));
     let download = async |key: &str, len, size| {
         ctx.tally("transfer: upload");
         if ctx.download_in_ranges(reader, key, len, size).await {

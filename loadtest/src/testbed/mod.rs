@@ -164,7 +164,7 @@ impl Testbed {
     }
 
     /// Fails if there are fewer than `count` gateways. Otherwise waits until they serve requests.
-    pub async fn gateways(&self, count: usize) -> Result<()> {
+    pub async fn require_gateways(&self, count: usize) -> Result<()> {
         let available = self.processes.cluster.gateways.len();
         if available < count {
             bail!("needs {count} gateways, there are {available}: run `hayloft dev --gateways {count}`");

@@ -8,7 +8,7 @@ use super::operator::{Node, Operator};
 use super::store::Store;
 use super::topology::{HostRole, Topology};
 use crate::cluster::{Enrolment, Role, find_program};
-use crate::peer::{BUCKET, Daemon, access, output, wait, wait_until_usable, write_private};
+use crate::peer::{BUCKET, Daemon, new_client_settings, output, wait, wait_until_usable, write_private};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hayloft_proto::roster::identity::Identity;
@@ -185,7 +185,11 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
     let mut store = Store {
         name: "hayloft".into(),
         daemons,
-        settings: access(env, gateways.iter().map(|host| socket_address(*host, S3_PORT)), REGION),
+        settings: new_client_settings(
+            env,
+            gateways.iter().map(|host| socket_address(*host, S3_PORT)),
+            REGION,
+        ),
         k2v: gateways.iter().map(|host| format!("http://{}", socket_address(*host, K2V_PORT))).collect(),
         operator: None,
     };

@@ -6,7 +6,7 @@ use super::script::{Action, Event};
 use super::session::Session;
 use crate::faults;
 use crate::load::{self, Kind, LoadMode, Plan, Sample, Scale, Target, WorkloadGenerator};
-use crate::report::Mark;
+use crate::report::RunEvent;
 use anyhow::Result;
 use hayloft_common::env::Env;
 use std::collections::BTreeMap;
@@ -27,9 +27,9 @@ pub(super) async fn run(
     events: &[Event],
 ) -> Result<bool> {
     let scale = Scale { objects: args.objects, keys: args.keys, volumes: args.volumes };
-    let pace = args.rate.map_or(LoadMode::Closed(args.clients), LoadMode::Open);
+    let load_mode = args.rate.map_or(LoadMode::Closed(args.clients), LoadMode::Open);
     let plan = Plan {
-        pace,
+        load_mode,
         warm_up: Duration::from_secs_f64(args.warm_up),
         measured: Duration::from_secs_f64(args.seconds),
         seed: args.seed,
@@ -50,9 +50,10 @@ pub(super) async fn run(
             );
             println!("{name}: writing {} objects and items", work.preload_ops().len());
             load::fill(&target.preferring(0), &work).await?;
-            println!("{name}: load for {} s ({pace})", args.seconds);
+            println!("{name}: load for {} s ({load_mode})", args.seconds);
             let (samples, errors, marks) =
-                run_with_events(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref())).await?;
+                run_with_events(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref()))
+                    .await?;
             let mut run = load::summary(&samples, plan.measured)?;
             let (verdicts, checks_passed) = load::evaluate(&samples, &marks, plan.measured)?;
             for line in &verdicts {
@@ -63,7 +64,7 @@ pub(super) async fn run(
             run.store.clone_from(&name);
             let label = format!("{kind:?}").to_lowercase();
             run.workload = if args.repeats > 1 { format!("{label} {}", repeat + 1) } else { label };
-            run.pace = pace.to_string();
+            run.pace = load_mode.to_string();
             (run.error_kinds, run.marks, run.verdicts) = (errors, marks, verdicts);
             session.report.runs.push(run);
             tokio::time::sleep(SETTLE_TIME).await;
@@ -76,7 +77,7 @@ pub(super) async fn run(
 const LONG_EVENT_SECS: f64 = 1.0;
 
 /// The result of a load: samples, failures by kind, and events.
-type Outcome = (Vec<Sample>, BTreeMap<String, u64>, Vec<Mark>);
+type Outcome = (Vec<Sample>, BTreeMap<String, u64>, Vec<RunEvent>);
 
 /// Runs the load and the events concurrently.
 async fn run_with_events(
@@ -95,7 +96,7 @@ async fn run_with_events(
         let at = || env.now().saturating_sub(started).saturating_sub(plan.warm_up).as_secs_f64();
         let mut mark = |at_s: f64, text: String| {
             println!("{at_s:.1} s: {text}");
-            marks.push(Mark { at_s, text });
+            marks.push(RunEvent { at_s, text });
         };
         let from = at();
         mark(from, event.text.clone());

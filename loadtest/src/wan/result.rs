@@ -147,7 +147,8 @@ impl WanReport {
             for store in &stores {
                 match operation.stores.get(store) {
                     Some(stats) if stats.calls > 0 => {
-                        let latencies = [stats.min_ms, stats.mean_ms, stats.p50_ms, stats.p99_ms, stats.max_ms];
+                        let latencies =
+                            [stats.min_ms, stats.mean_ms, stats.p50_ms, stats.p99_ms, stats.max_ms];
                         row.extend(latencies.map(ms));
                         row.extend([ratio(stats.mean_ms), ratio(stats.p99_ms)]);
                     }

@@ -464,7 +464,11 @@ mod tests {
             let client_zone = &topology.hosts[topology.client()].zone;
             let in_client_zone = |host: &usize| topology.hosts[*host].zone == *client_zone;
             let gateways = topology.with_role(HostRole::Gateway);
-            assert!(gateways.iter().any(in_client_zone), "{}: the client has no gateway in its zone", topology.name);
+            assert!(
+                gateways.iter().any(in_client_zone),
+                "{}: the client has no gateway in its zone",
+                topology.name
+            );
         }
         let dsl = Topology::load("homes-dsl").unwrap();
         assert_eq!(dsl.max_offload_segments(0), 1);

@@ -108,7 +108,7 @@ pub enum ClientError {
 }
 
 /// A response body. It ends with an error if truncated.
-pub type Received = BoxStream<'static, io::Result<Bytes>>;
+pub type ResponseStream = BoxStream<'static, io::Result<Bytes>>;
 
 type Sender = SendRequest<Body>;
 type IdleConnections = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
@@ -226,7 +226,7 @@ impl Client {
         &self,
         remote: &Remote,
         mut request: Request<Body>,
-    ) -> Result<Response<Received>, ClientError> {
+    ) -> Result<Response<ResponseStream>, ClientError> {
         if !request.headers().contains_key(header::HOST)
             && let Ok(host) = HeaderValue::from_str(&remote.host)
         {
@@ -255,7 +255,7 @@ impl Client {
         mut sender: Sender,
         remote: &Remote,
         request: Request<Body>,
-    ) -> Result<Response<Received>, ClientError> {
+    ) -> Result<Response<ResponseStream>, ClientError> {
         let has_progressed = Arc::new(AtomicBool::new(false));
         let request = request.map(|body| track_progress(body, has_progressed.clone()));
         let mut response = Box::pin(sender.send_request(request));
@@ -321,7 +321,7 @@ impl Client {
         remote: &Remote,
         sender: Sender,
         response: Response<Incoming>,
-    ) -> Response<Received> {
+    ) -> Response<ResponseStream> {
         let (client, remote) = (self.clone(), remote.clone());
         // Callers do not read an empty body, such as that of a response to HEAD.
         if response.body().is_end_stream() {
@@ -352,7 +352,7 @@ impl Client {
 }
 
 /// Reads a short body.
-pub async fn read_all(mut body: Received, limit: usize) -> io::Result<Vec<u8>> {
+pub async fn read_all(mut body: ResponseStream, limit: usize) -> io::Result<Vec<u8>> {
     let mut all = Vec::new();
     while let Some(chunk) = body.next().await {
         all.extend_from_slice(&chunk?);

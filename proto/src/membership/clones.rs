@@ -29,8 +29,9 @@ impl Clones {
     }
 
     pub(super) fn running(&self, now: Duration) -> Vec<NodeId> {
-        let is_running =
-            |seen: &Observation| seen.last >= seen.first + MIN_OUTDATED_DURATION && now < seen.last + FORGET_AFTER;
+        let is_running = |seen: &Observation| {
+            seen.last >= seen.first + MIN_OUTDATED_DURATION && now < seen.last + FORGET_AFTER
+        };
         self.0.iter().filter(|(_, seen)| is_running(seen)).map(|(peer, _)| *peer).collect()
     }
 }

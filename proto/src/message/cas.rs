@@ -7,7 +7,7 @@
 //! one transaction with the target row.
 
 use super::message;
-use super::table::{ReadRow, RowBytes, one_row, seal_rows};
+use super::table::{ReadRow, RowBytes, requested_row, seal_rows};
 use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::Keys;
@@ -133,7 +133,7 @@ fn open_prepare(
     reply: &mut PrepareRowReply,
     opener: &mut Opener<'_>,
 ) -> Result<(), RejectedRow> {
-    reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(&prepare.row), row))?;
+    reply.row.iter_mut().try_for_each(|row| opener.open(&requested_row(&prepare.row), row))?;
     // The gateway writes companion rows back, so it must accept only versions in the same partition.
     let versions =
         Requested { partition_key: Some(&prepare.row.partition_key), ..Requested::table(TableId::Object) };

@@ -210,12 +210,12 @@ pub(super) fn seal_write(write: &WriteRows, keys: &Keys) -> Result<Option<WriteR
     Ok(Some(WriteRows { mode: *mode, rows: seal_rows(keys, rows)?, events: seal_rows(keys, events)? }))
 }
 
-pub(super) fn one_row(read: &ReadRow) -> Requested<'_> {
+pub(super) fn requested_row(read: &ReadRow) -> Requested<'_> {
     Requested::row(read.table, &read.partition_key, &read.sort_key)
 }
 
 fn open_read(read: &ReadRow, reply: &mut ReadRowReply, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
-    reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(read), row))
+    reply.row.iter_mut().try_for_each(|row| opener.open(&requested_row(read), row))
 }
 
 /// Decrypts a page. Listings of access keys, buckets or tokens skip rejected rows: omitting one grants no access, while failing would let one

@@ -92,7 +92,7 @@ pub(crate) fn cost(
     if !cluster.pool().flow().is_remote(node) {
         return cost;
     }
-    let queue = backlog.wait_for(bytes).saturating_sub(NEGLIGIBLE_QUEUE);
+    let queue = backlog.estimated_wait(bytes).saturating_sub(NEGLIGIBLE_QUEUE);
     Cost { is_detour: is_detour(cluster, node, choices), queue, ..cost }
 }
 
@@ -115,9 +115,10 @@ pub(crate) fn is_lagging(
         return false;
     }
     let pool = cluster.pool();
-    let bytes = pool.meter(node).backlog(direction).ahead_of(began, bytes);
+    let bytes = pool.meter(node).backlog(direction).bytes_queued_ahead(began, bytes);
     let sites = others.iter().filter(|other| **other != node && pool.flow().is_remote(**other));
-    let times = sites.filter_map(|other| pool.meter(*other).backlog(direction).time_since(began, bytes));
+    let times = sites
+        .filter_map(|other| pool.meter(*other).backlog(direction).time_for_if_active_since(began, bytes));
     times.min().is_some_and(|time| began.elapsed() > time * LAG_FACTOR + saturation_margin(cluster))
 }
 

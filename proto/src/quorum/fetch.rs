@@ -63,7 +63,10 @@ pub async fn any<M: Message, T>(
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
-    gather(cluster, (placement_hash, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
+    gather(cluster, (placement_hash, &[]), message, max_body.into(), |reply, body| {
+        check(reply, body).map(Some)
+    })
+    .await
 }
 
 /// Fetches a block from the other replicas. `open` checks its envelope. `local_fragment` is a fragment that the
@@ -152,7 +155,8 @@ async fn call_replicas<M: Message, T>(
         let (mut pending_calls, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
         while !attempt.is_obsolete() {
             if (std::mem::take(&mut needs_another) || pending_calls.is_empty())
-                && let Some(node) = take_best(cluster, &layout, &placement_hash, &mut untried, length.expected)
+                && let Some(node) =
+                    take_best(cluster, &layout, &placement_hash, &mut untried, length.expected)
             {
                 let request = PendingCall { node, at: Instant::now(), head_received: Arc::default() };
                 let call = calls::unicast(cluster, layout.epoch, node, message, None);
@@ -264,7 +268,9 @@ async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others:
 
 /// Orders the nodes that are up by a per-block hash instead of by distance, best last, so that a download uses all their uplinks.
 fn order_by_hash(cluster: &Cluster, placement_hash: &Hash, nodes: &mut [NodeId]) {
-    nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, placement_hash.0].concat())));
+    nodes.sort_by_cached_key(|node| {
+        (!cluster.preference(*node).down, Hash::of(&[node.0, placement_hash.0].concat()))
+    });
 }
 
 /// Awaits a call and then its reply's whole body, and counts it in the node's backlog meanwhile.

@@ -93,7 +93,8 @@ pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
 ) -> Result<Vec<M::Reply>, QuorumError> {
     for _ in 0..ATTEMPTS {
         let layout = cluster.layout();
-        let nodes = layout.read_set(layout.partition_of(&placement_hash)).map_err(|_| QuorumError::NoLayout)?;
+        let nodes =
+            layout.read_set(layout.partition_of(&placement_hash)).map_err(|_| QuorumError::NoLayout)?;
         let (unreachable, wanted) = (unreachable(cluster, &nodes), cluster.read_quorum(nodes.len()));
         let reachable = nodes.into_iter().filter(|node| !unreachable.contains(node));
         let mut calls: FuturesUnordered<_> =

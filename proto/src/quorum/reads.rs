@@ -24,8 +24,12 @@ pub async fn read<M: Message>(
 
 /// Starts a quorum read whose first reply can be used before the quorum is reached.
 pub fn read_early<M: Message>(cluster: &Arc<Cluster>, placement_hash: Hash, message: M) -> EarlyRead<M> {
-    let request =
-        Request { cluster: cluster.clone(), placement_hash, message: Arc::new(message), substitute: |_| None };
+    let request = Request {
+        cluster: cluster.clone(),
+        placement_hash,
+        message: Arc::new(message),
+        substitute: |_| None,
+    };
     EarlyRead { request, driver: Driver::for_read(cluster), round: None }
 }
 

@@ -98,7 +98,9 @@ async fn write_with_shares(
         attempt.call_all(tracker.nodes(), &message, &Bytes::new());
         let (layout, mut holdings) = (attempt.layout().clone(), Holdings::new());
         let at_risk = |holdings: &Holdings| {
-            at_risk(&layout, layout.partition_of(&placement_hash), class, holdings, |size| cluster.write_quorum(size))
+            at_risk(&layout, layout.partition_of(&placement_hash), class, holdings, |size| {
+                cluster.write_quorum(size)
+            })
         };
         loop {
             let wait = match tracker.state() {

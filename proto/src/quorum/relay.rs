@@ -142,7 +142,9 @@ impl Relay {
                 break;
             }
             let (message, body) = (put.clone(), envelope.clone());
-            match write_block(&self.cluster, placement_hash, message, body, &self.stragglers, &put.reference).await {
+            match write_block(&self.cluster, placement_hash, message, body, &self.stragglers, &put.reference)
+                .await
+            {
                 Ok(()) => break,
                 Err(error) if has_reconnected(&self.cluster, &error, admission.began).await => {}
                 Err(error) => return Err(error),

@@ -35,7 +35,8 @@ pub async fn write<M: Message>(
     body: Bytes,
     evaluate: impl Fn(&M::Reply) -> Verdict,
 ) -> Result<Vec<M::Reply>, QuorumError<M::Reply>> {
-    let (replies, mut attempt) = run(Driver::for_write(cluster), placement_hash, message, body, evaluate).await?;
+    let (replies, mut attempt) =
+        run(Driver::for_write(cluster), placement_hash, message, body, evaluate).await?;
     attempt.detach();
     Ok(replies)
 }
@@ -50,7 +51,8 @@ pub async fn write_block<M: Message<Reply = R>, R: Send + 'static>(
     reference: &RowBytes,
 ) -> Result<(), QuorumError<R>> {
     let bytes = body.len();
-    let (_, attempt) = run(Driver::for_block(cluster), placement_hash, message, body, |_| Verdict::Accept).await?;
+    let (_, attempt) =
+        run(Driver::for_block(cluster), placement_hash, message, body, |_| Verdict::Accept).await?;
     attempt.detach_within(stragglers, bytes, Some(reference));
     Ok(())
 }

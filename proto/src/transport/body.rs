@@ -34,7 +34,7 @@ pub enum BodyError {
 impl From<BodyError> for RpcError {
     fn from(error: BodyError) -> Self {
         match error {
-            BodyError::Disconnected(reason) => Self::lost(reason),
+            BodyError::Disconnected(reason) => Self::connection_lost(reason),
             other => Self::remote(RemoteCode::BodyFailed, other.to_string()),
         }
     }

@@ -97,7 +97,7 @@ impl ConnectionHandle {
         let mut guard = CancelOnDrop { commands: &self.commands, number, armed: true };
         let response = response.await;
         guard.armed = false;
-        response.unwrap_or_else(|_| Err(RpcError::lost("the connection closed")))
+        response.unwrap_or_else(|_| Err(RpcError::connection_lost("the connection closed")))
     }
 }
 
@@ -250,7 +250,10 @@ impl ClientConnection {
             Command::Call(call) => {
                 let queued = self.socket.mux.queued_bytes() + call.request.head.len();
                 if self.waiting.len() >= self.limits.max_queued_calls {
-                    reject_overloaded(*call, format!("{} calls are queued for this peer", self.waiting.len()));
+                    reject_overloaded(
+                        *call,
+                        format!("{} calls are queued for this peer", self.waiting.len()),
+                    );
                 } else if queued > self.limits.max_queued_bytes {
                     reject_overloaded(*call, format!("{queued} bytes are queued for this peer"));
                 } else {
@@ -398,7 +401,7 @@ impl ClientConnection {
         }
         for (_, call) in self.calls.drain() {
             if let Some(reply) = call.reply {
-                let _ = reply.send(Err(RpcError::lost(reason)));
+                let _ = reply.send(Err(RpcError::connection_lost(reason)));
             } else if let Some(events) = call.body_sender {
                 let _ = events.send(BodyEvent::Error(BodyError::Disconnected(reason.into())));
             }

@@ -318,7 +318,8 @@ impl Scan {
 
     fn directory(&mut self, volume: &Source, dir: &str) -> io::Result<()> {
         let entries = volume.disk.list(dir)?;
-        let is_writable = volume.store_volume.as_ref().is_some_and(|volume| volume.health().accepts_deletions());
+        let is_writable =
+            volume.store_volume.as_ref().is_some_and(|volume| volume.health().accepts_deletions());
         if !entries.is_empty() && is_writable && self.depth != ScanDepth::Names {
             // A killed process may have renamed a file without syncing the directory. Sync it, so that a file that gets an index entry
             // cannot vanish in a power cut. A scan of names only is never used to create index entries.

@@ -179,9 +179,9 @@ impl BlockStore {
     }
 
     /// The segment of a disk that is appended to. May wait for the disk.
-    pub async fn appending(&self, disk: DiskId) -> Result<Option<u32>, BlockError> {
+    pub async fn active_segment(&self, disk: DiskId) -> Result<Option<u32>, BlockError> {
         let volume = self.volume_of(disk)?;
-        self.blocking(move || Ok(volume.appending())).await
+        self.blocking(move || Ok(volume.active_segment())).await
     }
 
     /// Closes a segment to further appends. It may still contain puts that have no index entry yet.

@@ -446,7 +446,7 @@ impl Volume {
     }
 
     /// The segment that is appended to, if there is one.
-    pub(super) fn appending(&self) -> Option<u32> {
+    pub(super) fn active_segment(&self) -> Option<u32> {
         self.packer.lock().current()
     }
 

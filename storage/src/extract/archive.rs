@@ -89,8 +89,10 @@ impl Archive {
                 (Ok(object), Some(retry)) => retry.contains(&object.name().digest()),
                 (Err(_), retry) => retry.is_none(),
             };
-            for listed in
-                selected.iter().flat_map(|(bucket, selection)| self.list(bucket, selection)).filter(is_in_this_pass)
+            for listed in selected
+                .iter()
+                .flat_map(|(bucket, selection)| self.list(bucket, selection))
+                .filter(is_in_this_pass)
             {
                 match listed.and_then(|object| object.with_detail(&self.rows)) {
                     Ok(object) => copier.add(&object)?,

@@ -120,7 +120,9 @@ impl<'a> BlockReader<'a> {
         let (sources, mut fragments) = (self.sources, Vec::new());
         for location in locations {
             // Try every disk with this ID, because an image of a disk has the same ID as the original.
-            for (disk_index, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk) {
+            for (disk_index, _) in
+                sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk)
+            {
                 let Some(stored) = self.payload(disk_index, &entry.hash, &location) else { continue };
                 let envelope = if fragment::index_of(&stored).is_some() {
                     let rebuilt = fragments

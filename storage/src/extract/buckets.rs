@@ -55,7 +55,8 @@ pub(super) fn find(rows: &Rows) -> (Vec<Bucket>, Vec<Problem>) {
     let mut buckets: BTreeMap<BucketId, Bucket> = shards.into_iter().map(new).collect();
 
     // An alias row overrides the name's entry in a bucket row.
-    claimed_names.extend(valid_rows::<AliasRow>(rows).map(|row| (row.name, (row.target.stamp, row.target.value))));
+    claimed_names
+        .extend(valid_rows::<AliasRow>(rows).map(|row| (row.name, (row.target.stamp, row.target.value))));
     let by_age: BTreeSet<_> =
         claimed_names.into_iter().map(|(name, (stamp, id))| (stamp, name, id)).collect();
     for (_, name, id) in by_age {
@@ -63,7 +64,9 @@ pub(super) fn find(rows: &Rows) -> (Vec<Bucket>, Vec<Problem>) {
             bucket.global_aliases.push(name);
         }
     }
-    for (name, alias) in valid_rows::<KeyRow>(rows).filter(|key| !key.deleted).flat_map(|key| key.local_aliases) {
+    for (name, alias) in
+        valid_rows::<KeyRow>(rows).filter(|key| !key.deleted).flat_map(|key| key.local_aliases)
+    {
         if let Some(bucket) = alias.value.and_then(|id| buckets.get_mut(&id)) {
             bucket.local_aliases.insert(name);
         }

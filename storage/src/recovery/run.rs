@@ -140,7 +140,8 @@ impl Page {
         let read_u32 = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
         let (mut at, mut entries) = (0, Vec::new());
         while at < bytes.len() {
-            let (key, value_len) = (at + 8..(at + 8).checked_add(read_u32(at)?)?, read_u32(at + 4)?.checked_sub(1));
+            let (key, value_len) =
+                (at + 8..(at + 8).checked_add(read_u32(at)?)?, read_u32(at + 4)?.checked_sub(1));
             at = key.end.checked_add(value_len.unwrap_or(0)).filter(|end| *end <= bytes.len())?;
             entries.push((key, value_len));
         }

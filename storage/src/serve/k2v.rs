@@ -92,13 +92,19 @@ impl Service {
             }
         }
         let already_stored_on = Some((self.node.id, epoch));
-        write_batch(&self.node.control.cluster, rows, WriteMode::Merge, already_stored_on, &self.k2v_stragglers)
-            .await
-            .map_err(|e| {
-                // The write is stored here and may still be replicated. The caller may retry once on another node, and must not report that
-                // nothing was written.
-                RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
-            })?;
+        write_batch(
+            &self.node.control.cluster,
+            rows,
+            WriteMode::Merge,
+            already_stored_on,
+            &self.k2v_stragglers,
+        )
+        .await
+        .map_err(|e| {
+            // The write is stored here and may still be replicated. The caller may retry once on another node, and must not report that
+            // nothing was written.
+            RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
+        })?;
         reply(&InsertK2vReply { refused })
     }
 

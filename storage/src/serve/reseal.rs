@@ -26,7 +26,10 @@ impl Service {
         let stored_generation =
             self.node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, staged::SCANNED_GENERATION)?));
         let commit = &self.node.rows.plane()?.commit;
-        if stored_generation.await?.is_none_or(|stored_generation| stored_generation[..] != message.generation.to_be_bytes()) {
+        if stored_generation
+            .await?
+            .is_none_or(|stored_generation| stored_generation[..] != message.generation.to_be_bytes())
+        {
             commit.submit(Job::entries(batch)).await?;
         }
         commit.barrier().await?;

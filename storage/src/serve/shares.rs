@@ -31,12 +31,17 @@ impl Service {
                 let references_match =
                     tables.references(&overlay, &block).is_ok_and(|ours| ours.digest == Some(digest))
                         || node.control.planted.has(PlantedBug::TrimIgnoresReferences);
-                (block, references_match && node.control.check_placement(&placement_hash_of_block(&block)).is_ok())
+                (
+                    block,
+                    references_match
+                        && node.control.check_placement(&placement_hash_of_block(&block)).is_ok(),
+                )
             };
             Ok(message.blocks.into_iter().map(compare).collect::<Vec<_>>())
         });
-        let confirm =
-            |(block, references_match): (Hash, bool)| async move { references_match && self.has_intact_share(block).await };
+        let confirm = |(block, references_match): (Hash, bool)| async move {
+            references_match && self.has_intact_share(block).await
+        };
         let confirmed = stream::iter(compared.await?).map(confirm).buffered(CONCURRENT_READS).collect().await;
         // Wait for a commit barrier, because the snapshot may include a commit that is not durable yet.
         plane.commit.barrier().await?;

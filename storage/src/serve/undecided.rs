@@ -46,7 +46,8 @@ impl Undecided {
                 && codec::decode::<ObjectRow>(witness).is_ok_and(|witness| witness.key < row.key))
         };
         self.refuse_if(|row| {
-            is_below(row, page.next.as_ref()) && !page.entries.iter().any(|entry| is_in_listed_prefix(entry, row))
+            is_below(row, page.next.as_ref())
+                && !page.entries.iter().any(|entry| is_in_listed_prefix(entry, row))
         })
     }
 }

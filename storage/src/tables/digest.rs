@@ -154,8 +154,13 @@ impl Tables {
             None | Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. }) => {}
             // The current version of a versioned object is in both the object row and a version row. Count only the version row.
             Some(_) if version_key != row.sort_key() => {
-                let version_row = self.row::<ObjectRow>(view, &row.partition_key(), &version_key).ok().flatten();
-                if version_row.as_ref().and_then(ObjectRow::live).is_none_or(|stored| stored.blocks_id() != id) {
+                let version_row =
+                    self.row::<ObjectRow>(view, &row.partition_key(), &version_key).ok().flatten();
+                if version_row
+                    .as_ref()
+                    .and_then(ObjectRow::live)
+                    .is_none_or(|stored| stored.blocks_id() != id)
+                {
                     sums.terms.push(unmatched_term(id));
                 }
             }

@@ -39,7 +39,7 @@ impl Tables {
     ) -> Result<Watermarks, TablesError> {
         let key = self.key(partition_key, FeedRow::WATERMARKS_KEY);
         let row = stored::load::<FeedRow>(source, key.as_bytes())?;
-        Ok(row.and_then(|(row, _)| row.marks()).unwrap_or_default())
+        Ok(row.and_then(|(row, _)| row.watermarks()).unwrap_or_default())
     }
 
     /// Stores the events of a client's write. An event below the fence is stored too; the gateway sees from the returned watermarks that it was
@@ -166,7 +166,8 @@ impl Tables {
     ) -> Result<Stamp, TablesError> {
         if *watched == Watched::Events {
             let partition_key = shard.partition_key();
-            let micros = self.newest_timestamp(view, &partition_key, self.load_watermarks(view, &partition_key)?)?;
+            let micros =
+                self.newest_timestamp(view, &partition_key, self.load_watermarks(view, &partition_key)?)?;
             return Ok(Stamp { micros, writer: 0 });
         }
         let (space, key) = self.watched_key(shard, watched);

@@ -213,7 +213,7 @@ impl React for SettingsRow {}
 
 impl React for FeedRow {
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
-        let dropped = |row: &Self| row.marks().map_or(0, |marks| marks.dropped);
+        let dropped = |row: &Self| row.watermarks().map_or(0, |marks| marks.dropped);
         let until = dropped(new);
         if until <= old.map_or(0, dropped) {
             return Vec::new();

@@ -154,7 +154,8 @@ impl Page {
             if self.table == TableId::Object
                 && sort_key::split(&row_sort_key).is_some_and(|(_, slot)| slot == OBJECT)
             {
-                self.omitted_tombstone = Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
+                self.omitted_tombstone =
+                    Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
             }
             omitter.omit(row_sort_key, stored.hash);
             return;

@@ -141,7 +141,8 @@ impl AccessList {
     pub fn of_grants(owner: &str, grants: Vec<Grant>) -> Self {
         let named = CannedAcl::ALL.into_iter().find(|acl| {
             let implied = Self::Canned(*acl).grants(owner);
-            implied.iter().all(|grant| grants.contains(grant)) && grants.iter().all(|grant| implied.contains(grant))
+            implied.iter().all(|grant| grants.contains(grant))
+                && grants.iter().all(|grant| implied.contains(grant))
         });
         named.map_or(Self::Grants(grants), Self::Canned)
     }

@@ -50,7 +50,7 @@ pub use target::{Destination, RemoteStore, Target, Targets, Webhook, WebhookForm
 pub use versioning::VersioningStatus;
 pub use website::{Protocol, RedirectTarget};
 
-use super::{Row, RowError, TableId, control_partition_key, rule};
+use super::{Row, RowError, TableId, control_partition_key, ensure};
 use crate::capability::Requirement;
 use crate::codec::Format;
 use crate::crdt::{Crdt, LwwMap};
@@ -182,9 +182,9 @@ impl Row for SettingsRow {
 
     fn validate(&self) -> Result<(), RowError> {
         let documents = || self.documents.values();
-        rule(Self::TABLE, documents().all(|d| d.stamp.is_valid()), "stamp too far in the future")?;
+        ensure(Self::TABLE, documents().all(|d| d.stamp.is_valid()), "stamp too far in the future")?;
         let len = |value: &Option<ByteBuf>| value.as_ref().map_or(0, |json| json.len());
-        rule(
+        ensure(
             Self::TABLE,
             documents().all(|d| len(&d.value) <= MAX_SETTING + d.tag.map_or(0, |_| Sealed::OVERHEAD)),
             "length of a setting",

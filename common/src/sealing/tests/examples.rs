@@ -27,7 +27,8 @@ pub(super) const BUCKET: BucketId = BucketId([1; 16]);
 pub(super) const OTHER_BUCKET: BucketId = BucketId([2; 16]);
 /// The ID of both the example access key and the example admin token.
 const ID: &str = "0123456789abcdef01234567";
-const CHECKSUM_TYPE: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
+const CHECKSUM_TYPE: (ChecksumAlgorithm, ChecksumKind) =
+    (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
 const SIZE: u64 = CANARY.len() as u64;
 
 pub(super) trait Example: Sealable + Debug {

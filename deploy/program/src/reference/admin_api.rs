@@ -44,7 +44,8 @@ fn describe_operation(page: &mut Page, operation: &Value) {
         .into_iter()
         .filter_map(|(label, body)| Some(format!("{label}: {}", type_name(body.pointer(BODY_SCHEMA)?))));
     page.paragraph(&sentences(std::iter::once(text(&operation["summary"]).to_owned()).chain(bodies)));
-    let inline_parameters = items(&operation["parameters"]).filter(|parameter| parameter.get("$ref").is_none());
+    let inline_parameters =
+        items(&operation["parameters"]).filter(|parameter| parameter.get("$ref").is_none());
     let rows = inline_parameters.map(|parameter| {
         field(
             text(&parameter["name"]),

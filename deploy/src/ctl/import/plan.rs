@@ -69,7 +69,8 @@ impl Bucket {
 
     /// The bucket policy: the `existing` statements, minus any from an earlier import, followed by this import's statements.
     pub(super) fn policy(&self, mut existing: Vec<Value>) -> String {
-        existing.retain(|statement| !statement["Sid"].as_str().is_some_and(|sid| sid.starts_with(SID_PREFIX)));
+        existing
+            .retain(|statement| !statement["Sid"].as_str().is_some_and(|sid| sid.starts_with(SID_PREFIX)));
         // Merge identical statements of different keys into one, because a policy's size is limited.
         let mut shared: Vec<(&Value, Vec<&str>)> = Vec::new();
         for (principal, statements) in &self.statements {

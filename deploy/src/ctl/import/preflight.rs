@@ -1,7 +1,7 @@
 //! Checks an import plan against this cluster and the source store before anything is changed. A dry run performs these checks too.
 
 use super::plan::{Bucket, Key, Plan, Reader};
-use crate::client::{Client, ClientError, found};
+use crate::client::{Client, ClientError, none_if_not_found};
 use crate::http::HttpError;
 use crate::s3::{Access, S3Error, S3Object};
 use hayloft_common::env::Env;
@@ -56,7 +56,7 @@ async fn skip_reason(client: &Client, key: &Key) -> Result<Option<&'static str>,
         return Ok(Some(KeyId::RULES));
     }
     // Check that the key exists before requesting its secret, because reading secrets needs an additional scope in the admin token.
-    if found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {
+    if none_if_not_found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {
         return Ok(None);
     }
     let (_, existing) =
@@ -70,9 +70,12 @@ pub(super) async fn bucket_state(
     bucket: &Bucket,
     keys: &[Key],
 ) -> anyhow::Result<BucketState> {
-    let Some(info) = found(client.bucket_named(&bucket.name).await)? else { return Ok(BucketState::Empty) };
+    let Some(info) = none_if_not_found(client.bucket_named(&bucket.name).await)? else {
+        return Ok(BucketState::Empty);
+    };
     let id = info.id.to_string();
-    let has_origin = found(client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await)?.is_some();
+    let has_origin =
+        none_if_not_found(client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await)?.is_some();
     let is_granted = |id: &str| bucket.rights.contains_key(id) || bucket.statements.contains_key(id);
     let is_in_policy = policy_statements(&info)?.iter().any(|statement| {
         let principals = statement["Principal"]["AWS"].as_array().into_iter().flatten();

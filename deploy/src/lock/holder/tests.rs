@@ -34,7 +34,8 @@ impl Object for SharedStore {
 
     async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
         let changed = async {
-            let is_waiting = |memory: &MemoryStore| memory.supports_long_poll && memory.stored.as_ref() == Some(known);
+            let is_waiting =
+                |memory: &MemoryStore| memory.supports_long_poll && memory.stored.as_ref() == Some(known);
             while is_waiting(&self.0.lock()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -19,9 +19,9 @@ pub(super) fn observation(
     hostname: &str,
 ) -> Observation {
     let to_alert = |what: &str, advice: &str| {
-        let with_hostname = GATEWAY_PHRASES
-            .iter()
-            .fold(what.to_owned(), |text, (phrase, replacement)| text.replace(phrase, &format!("{replacement} on {hostname}")));
+        let with_hostname = GATEWAY_PHRASES.iter().fold(what.to_owned(), |text, (phrase, replacement)| {
+            text.replace(phrase, &format!("{replacement} on {hostname}"))
+        });
         AlertProblem {
             gateway: (with_hostname != what).then(|| instance.to_owned()),
             what: with_hostname,

@@ -159,7 +159,11 @@ impl Alerts {
         loop {
             let health = self.observe(&mut tracker).await;
             let has_no_receivers = self.receivers().is_empty();
-            if has_no_receivers || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty() {
+            if has_no_receivers
+                || self.now() >= refresh_at
+                || tracker.has_unsaved()
+                || !self.due(&tracker).is_empty()
+            {
                 self.synchronize(&mut tracker).await;
                 refresh_at = self.now() + REFRESH_INTERVAL;
             }

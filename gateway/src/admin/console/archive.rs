@@ -57,8 +57,10 @@ impl Console {
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
         // Authorize the listing with only the prefix, so that the request's other parameters cannot affect policy conditions.
         let list_query = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
-        let list =
-            access_request(&requester, Call { query: &list_query, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
+        let list = access_request(
+            &requester,
+            Call { query: &list_query, ..Call::plain(&LIST_OBJECTS, bucket, "") },
+        )?;
         if list.snapshot.is_some() {
             return Err(HttpError::bad_request("a folder of a snapshot cannot be downloaded as an archive"));
         }

@@ -121,7 +121,10 @@ mod tests {
             assert!(find(&format!("/{path}"), &HeaderMap::new()).is_some(), "{path}");
         }
         for (name, _) in ASSETS {
-            assert!(linked_paths.iter().any(|path| path.ends_with(&format!("/{name}"))), "{name} is not preloaded");
+            assert!(
+                linked_paths.iter().any(|path| path.ends_with(&format!("/{name}"))),
+                "{name} is not preloaded"
+            );
         }
         assert!(find("/other", &HeaderMap::new()).is_none());
     }

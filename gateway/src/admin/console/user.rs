@@ -54,11 +54,16 @@ impl Console {
                 Err(error) => return Err(error.into()),
             },
             Subject::Person(name) => match &self.sign_on {
-                Some(sign_on) => (User::Operator(AdminCaller::SsoUser(name.clone())), sign_on.session_credential()),
+                Some(sign_on) => {
+                    (User::Operator(AdminCaller::SsoUser(name.clone())), sign_on.session_credential())
+                }
                 None => return Ok(None),
             },
         };
-        Ok(self.sessions.is_valid(&unverified, &credential, self.now_secs()).then_some((user, unverified.claims)))
+        Ok(self
+            .sessions
+            .is_valid(&unverified, &credential, self.now_secs())
+            .then_some((user, unverified.claims)))
     }
 
     /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators
@@ -97,11 +102,11 @@ pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
             key: Some(key.clone()),
             session: None,
             payload: Payload::Unsigned,
-            proof: AuthSource::Header,
+            auth_source: AuthSource::Header,
             signature: Some(SignatureVersion::V4),
         }),
         User::Operator(operator) if operator.covers("*") => {
-            Ok(Caller { proof: AuthSource::Operator, ..Caller::anonymous() })
+            Ok(Caller { auth_source: AuthSource::Operator, ..Caller::anonymous() })
         }
         User::Operator(_) => Err(HttpError::new(
             StatusCode::FORBIDDEN,

@@ -34,8 +34,8 @@ fn usable_space_limit(
     let layout = &facts.layout.current;
     let limits = layout.roles.iter().filter_map(|(id, role)| {
         let bytes = bytes(role.capacity, facts.nodes.get(id).and_then(|node| node.report.as_deref()))?;
-        let usable =
-            (2 * u128::from(bytes) * layout.partitions() as u128).checked_div(u128::from(half_copies(*id)))?;
+        let usable = (2 * u128::from(bytes) * layout.partitions() as u128)
+            .checked_div(u128::from(half_copies(*id)))?;
         Some((u64::try_from(usable).unwrap_or(u64::MAX), *id))
     });
     limits.min()

@@ -78,9 +78,11 @@ fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
 
 #[test]
 fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
-    for facts in
-        [with_open_ports(cluster(&[0, 1], 2), &[0]), with_open_ports(cluster(&[0, 1, 2], 3), &[0, 1]), with_bridge(&[0, 3])]
-    {
+    for facts in [
+        with_open_ports(cluster(&[0, 1], 2), &[0]),
+        with_open_ports(cluster(&[0, 1, 2], 3), &[0, 1]),
+        with_bridge(&[0, 3]),
+    ] {
         assert!(!bridged_routes(&facts).is_empty());
         let health = assess(&facts);
         assert_eq!((health.status, health.warnings), (HealthStatus::Healthy, vec![]));

@@ -74,8 +74,10 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if layout.is_changing() && !removed.is_empty() {
         let waited_for = &removed - &layout.skipped;
         let must_skip = !waited_for.is_empty() && risk(layout, &Acks::new(), &waited_for) > 0;
-        let commands =
-            must_skip.then(|| skip_command(layout.current.version)).into_iter().chain([WAIT_COMMAND.to_owned()]);
+        let commands = must_skip
+            .then(|| skip_command(layout.current.version))
+            .into_iter()
+            .chain([WAIT_COMMAND.to_owned()]);
         steps.push(step(
             "Let the layout change that is under way finish without the removed machine.",
             commands.collect(),

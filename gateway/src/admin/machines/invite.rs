@@ -175,7 +175,7 @@ impl Admin {
                         and set its rpc_public_addr (HAYLOFT_PUBLIC_ADDRESS in a container), or give the address with --address (`addresses`)";
             AdminError::conflict("NoRegistrar", text)
         })?;
-        let earlier: Vec<&Invitation> = machines::unused(&roster)
+        let earlier: Vec<&Invitation> = machines::unused_invitations(&roster)
             .map(|invited| &invited.invitation)
             .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&grant.name))
             .collect();

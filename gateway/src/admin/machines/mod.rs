@@ -21,7 +21,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     ImportRoster, OpenInvitation, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode,
 };
-use hayloft_proto::machines::{machines, unused};
+use hayloft_proto::machines::{machines, unused_invitations};
 use hayloft_proto::message::membership::GatewayInfo;
 use hayloft_proto::roster::trust::{Trust, TrustError};
 use hayloft_proto::roster::{Invited, Roster, RosterError, Statement};
@@ -300,7 +300,7 @@ fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitation> {
         expires: date::iso(invitation.expires_ms),
         expired: invitation.expires_ms <= now_ms,
     };
-    let mut all: Vec<OpenInvitation> = unused(roster).map(to_api).collect();
+    let mut all: Vec<OpenInvitation> = unused_invitations(roster).map(to_api).collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }

@@ -39,7 +39,8 @@ impl Admin {
         let target = machines::find(&roster, &request.name)?;
         let (node, gateway) =
             target.machine().map_or((None, None), |machine| (machine.node, machine.gateway));
-        let had_gateway_access = gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
+        let had_gateway_access =
+            gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
         let (name, mut removed) = (target.name(), self.plan_removal(&roster, &facts, &target));
         if request.dry_run {
             if had_gateway_access {

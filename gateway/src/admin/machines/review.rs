@@ -54,7 +54,9 @@ impl Admin {
 
     /// The open review, with its unconfirmed items.
     async fn unconfirmed(&self) -> AdminResult<Option<(Review, Vec<InventoryEntry>)>> {
-        let Some((review, confirmed)) = self.gateway.control.open_review().await? else { return Ok(None) };
+        let Some((review, confirmed)) = self.gateway.control.unfinished_review().await? else {
+            return Ok(None);
+        };
         let mut all = Box::pin(self.inventory()).await?;
         all.retain(|entry| !confirmed.covers(&entry.item));
         Ok(Some((review, all)))
@@ -123,7 +125,7 @@ impl Admin {
     }
 
     pub(in crate::admin) async fn review_step(&self) -> Option<NextStep> {
-        let open = tokio::time::timeout(STATUS_TIMEOUT, self.gateway.control.open_review()).await;
+        let open = tokio::time::timeout(STATUS_TIMEOUT, self.gateway.control.unfinished_review()).await;
         // Without a quorum nothing can be confirmed, and the status reports that problem instead.
         let Ok(Ok(Some((review, _)))) = open else { return None };
         let clients = if review.pauses_clients { "clients, " } else { "" };

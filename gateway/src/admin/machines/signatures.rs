@@ -3,7 +3,7 @@
 use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::capability::Capability;
 use hayloft_proto::admin::NextStep;
-use hayloft_proto::machines::unused;
+use hayloft_proto::machines::unused_invitations;
 use hayloft_proto::roster::{Invited, MemberRole, RosterMember};
 
 impl Admin {
@@ -34,7 +34,7 @@ impl Admin {
                     .into(),
             );
         }
-        for Invited { invitation, .. } in unused(&roster) {
+        for Invited { invitation, .. } in unused_invitations(&roster) {
             if invitation.grant.gateway && self.announcer.wall_millis() < invitation.expires_ms {
                 let (name, key) = (&invitation.grant.name, invitation.key.short());
                 obstacles.push(format!(

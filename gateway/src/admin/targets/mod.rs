@@ -116,7 +116,7 @@ impl Admin {
                 users.entry(subscriber.target).or_default().insert(row.bucket);
             }
         }
-        let confirmed = control.open_review().await?.map(|(_, confirmed)| confirmed);
+        let confirmed = control.unfinished_review().await?.map(|(_, confirmed)| confirmed);
         Ok(TargetUsage {
             names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(),
             users,
@@ -202,7 +202,9 @@ impl Admin {
                 Err(AdminError::bad_request("this target is a webhook, so it has no buckets"))
             }
             Destination::Webhook(webhook) => self.test_webhook(name, &webhook).await,
-            Destination::Store(store) => Ok(self.test_store(&store, &self.probe_plans(name, request).await?).await),
+            Destination::Store(store) => {
+                Ok(self.test_store(&store, &self.probe_plans(name, request).await?).await)
+            }
         }
     }
 

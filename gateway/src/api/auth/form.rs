@@ -104,7 +104,7 @@ impl<'a> Signed<'a> {
             key: Some(key),
             session,
             payload: Payload::Unsigned,
-            proof: AuthSource::Form,
+            auth_source: AuthSource::Form,
             signature: Some(version),
         })
     }

@@ -93,7 +93,7 @@ pub struct Caller {
     /// The restrictions of temporary credentials on the key's permissions.
     pub session: Option<Arc<SessionScope>>,
     pub payload: Payload,
-    pub proof: AuthSource,
+    pub auth_source: AuthSource,
     /// `None`: the request has no signature.
     pub signature: Option<SignatureVersion>,
 }
@@ -121,14 +121,14 @@ impl Caller {
             key: None,
             session: None,
             payload: Payload::Unsigned,
-            proof: AuthSource::None,
+            auth_source: AuthSource::None,
             signature: None,
         }
     }
 
     /// Checks that the credentials of a long-running request are still valid, and loads the current state of its key.
     pub async fn refresh(&mut self, now_secs: u64, keys: &dyn KeyLookup) -> Result<(), AuthError> {
-        if let AuthSource::Query { expires_secs, .. } = self.proof
+        if let AuthSource::Query { expires_secs, .. } = self.auth_source
             && expires_secs < now_secs
         {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
@@ -207,11 +207,11 @@ pub async fn authenticate(
     let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &fields.credential);
     check_signature(config, request, &fields, &signing_key)?;
     let payload = payload.with_signer(&fields, signing_key);
-    let proof = match fields.expires_secs {
+    let auth_source = match fields.expires_secs {
         Some(expires_secs) => AuthSource::Query { signed_secs: fields.date_secs, expires_secs },
         None => AuthSource::Header,
     };
-    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
+    Ok(Caller { key: Some(key), session, payload, auth_source, signature: Some(SignatureVersion::V4) })
 }
 
 /// A key, with the restrictions and secret of a session, if any.
@@ -269,7 +269,7 @@ async fn authenticate_v2(
     keys: &dyn KeyLookup,
 ) -> Result<Caller, AuthError> {
     let url_headers;
-    let (request, proof) = match fields.expires {
+    let (request, auth_source) = match fields.expires {
         Some(expires_secs) if expires_secs < now_secs => {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
         }
@@ -302,7 +302,7 @@ async fn authenticate_v2(
     if !is_signed_by(request) && !config.public.as_ref().is_some_and(is_signed_for_public_url) {
         return Err(AuthError::BadSignatureWithoutDetails { access_key: fields.access_key });
     }
-    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })
+    Ok(Caller { key: Some(key), session, payload, auth_source, signature: Some(SignatureVersion::V2) })
 }
 
 fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Result<(), AuthError> {

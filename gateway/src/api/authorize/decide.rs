@@ -24,7 +24,8 @@ pub(super) fn all_actions(
         }
         Ok(combined)
     };
-    let create_only_values = ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
+    let create_only_values =
+        ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
     match decide(values) {
         // The caller may be allowed to create objects but not to overwrite them. Evaluate again as if the request had
         // `If-None-Match: *`, so that clients that never send this header still work with such a key.

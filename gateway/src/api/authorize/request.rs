@@ -76,7 +76,7 @@ impl Requester {
     }
 
     pub fn is_operator(&self) -> bool {
-        self.caller.proof == AuthSource::Operator
+        self.caller.auth_source == AuthSource::Operator
     }
 
     pub fn is_anonymous(&self) -> bool {
@@ -102,14 +102,14 @@ impl Requester {
             }
             ConditionKey::PrincipalType => Some(if key.is_some() { "User" } else { "Anonymous" }.to_owned()),
             ConditionKey::ResourceAccount | ConditionKey::S3ResourceAccount => Some(ACCOUNT.to_owned()),
-            ConditionKey::AuthType => match self.caller.proof {
+            ConditionKey::AuthType => match self.caller.auth_source {
                 AuthSource::None | AuthSource::Operator => None,
                 AuthSource::Header => Some("REST-HEADER".to_owned()),
                 AuthSource::Form => Some("POST".to_owned()),
                 AuthSource::Query { .. } => Some("REST-QUERY-STRING".to_owned()),
             },
             ConditionKey::SignatureVersion => self.caller.signature.map(|version| version.name().to_owned()),
-            ConditionKey::SignatureAge => match self.caller.proof {
+            ConditionKey::SignatureAge => match self.caller.auth_source {
                 AuthSource::Query { signed_secs, .. } => {
                     Some((self.now_secs.saturating_sub(signed_secs) * 1000).to_string())
                 }

@@ -70,7 +70,7 @@ impl Api for K2v {
     ) -> BoxFuture<'_, K2vResult<Response<ResponseBody>>> {
         Box::pin(async move {
             let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
-            if caller.key.is_none() && caller.proof != AuthSource::Operator {
+            if caller.key.is_none() && caller.auth_source != AuthSource::Operator {
                 return Err(PipelineError::Auth(AuthError::Anonymous).into());
             }
             check_headers(&head.headers)?;

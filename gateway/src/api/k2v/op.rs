@@ -78,7 +78,8 @@ fn json_response(body: Bytes) -> Response<ResponseBody> {
 fn item_response(item: Claimed<Item>, format: Format) -> OpResult {
     let token = item.get().context().to_token();
     let values = item.get().values();
-    let single_is_value = <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
+    let single_is_value =
+        <[_; 1]>::try_from(&values[..]).ok().map(|[value]: [Option<&Bytes>; 1]| value.is_some());
     let mut response = match (format, single_is_value) {
         (Format::Raw, None) => {
             let text = "the item has several concurrent values: accept application/json to read them";

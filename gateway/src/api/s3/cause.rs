@@ -14,7 +14,7 @@ pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
     let is_replica = match request.header(REPLICA)? {
         None => false,
         // The holder of a presigned URL can add headers that its signer never saw.
-        Some(value) if matches!(requester.caller.proof, AuthSource::Query { .. }) => {
+        Some(value) if matches!(requester.caller.auth_source, AuthSource::Query { .. }) => {
             let text = "This header cannot be used with a presigned URL.";
             return Err(S3Error::argument(REPLICA, value, text));
         }

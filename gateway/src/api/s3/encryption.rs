@@ -303,8 +303,11 @@ mod tests {
     #[test]
     fn a_customer_key_needs_all_its_headers_and_a_confidential_connection() {
         let (key, md5) = (BASE64.encode([7; 32]), BASE64.encode(Md5::digest([7; 32])));
-        for (operation, names) in [("GetObject", CUSTOMER_KEY_HEADERS), ("UploadPart", CUSTOMER_KEY_HEADERS), ("CopyObject", SOURCE_KEY_HEADERS)]
-        {
+        for (operation, names) in [
+            ("GetObject", CUSTOMER_KEY_HEADERS),
+            ("UploadPart", CUSTOMER_KEY_HEADERS),
+            ("CopyObject", SOURCE_KEY_HEADERS),
+        ] {
             let headers = [(names[0], AES256), (names[1], key.as_str()), (names[2], md5.as_str())];
             let requested = parse(operation, &headers, true).unwrap();
             assert_eq!(requested.customer_key().or(requested.source_key()), Some(&CustomerKey::new([7; 32])));

@@ -244,7 +244,8 @@ impl Message {
         if is_same_write && head.version.etag == change.etag {
             // HEAD shows the user metadata of an SSE-C object only to the holder of its key.
             let needs_customer_key = head.verified_key().is_err();
-            let headers = head.metadata().headers().filter(|(name, _)| !needs_customer_key || *name == "content-type");
+            let headers =
+                head.metadata().headers().filter(|(name, _)| !needs_customer_key || *name == "content-type");
             object.user_metadata =
                 headers.map(|(name, value)| (minio_name(name), value.to_owned())).collect();
             let content_type =

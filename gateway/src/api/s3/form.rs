@@ -215,7 +215,8 @@ impl Reply {
         let mut location =
             format!("{}/{}", self.url.trim_end_matches('/'), percent::encode(&self.key, false));
         let mut body = ResponseBody::Empty;
-        let redirect = field(&self.fields, "success_action_redirect").or_else(|| field(&self.fields, "redirect"));
+        let redirect =
+            field(&self.fields, "success_action_redirect").or_else(|| field(&self.fields, "redirect"));
         head.status = match (redirect, field(&self.fields, "success_action_status")) {
             (Some(redirect), _) if redirect.starts_with("http://") || redirect.starts_with("https://") => {
                 let separator = if redirect.contains('?') { '&' } else { '?' };

@@ -240,7 +240,9 @@ pub(crate) async fn receive(
             }
             let mut block = match buffer.take() {
                 Some(block) => block,
-                None => receiver.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?,
+                None => {
+                    receiver.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?
+                }
             };
             block.take(&mut piece);
             buffer = Some(block);

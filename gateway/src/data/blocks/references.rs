@@ -79,7 +79,7 @@ impl Blocks {
     }
 
     /// Moves existing references to a storage class that needs less of each block per node, so no block has to be rewritten.
-    pub(crate) async fn raise_class(
+    pub(crate) async fn change_class(
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
@@ -125,8 +125,12 @@ impl Blocks {
             return Ok(());
         }
         // Boxed, to keep the futures of all writes small.
-        Box::pin(self.while_renewing(referrer, referenced, self.re_replicate_blocks(referrer, under_replicated)))
-            .await
+        Box::pin(self.while_renewing(
+            referrer,
+            referenced,
+            self.re_replicate_blocks(referrer, under_replicated),
+        ))
+        .await
     }
 
     async fn re_replicate_blocks(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {

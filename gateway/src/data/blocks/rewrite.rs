@@ -169,7 +169,8 @@ impl Blocks {
     fn can_rewrite(&self, window: &Transfer, in_flight: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
         let total_bytes = (in_flight + 1) * bytes;
-        let has_memory = self.memory.uploads.can_spare(total_bytes) && self.memory.downloads.can_spare(total_bytes);
+        let has_memory =
+            self.memory.uploads.can_spare(total_bytes) && self.memory.downloads.can_spare(total_bytes);
         (in_flight < MIN_PUT_WINDOW || has_memory) && window.admits(in_flight, bytes)
     }
 

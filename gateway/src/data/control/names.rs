@@ -90,8 +90,10 @@ impl Control {
         };
         let expected_row = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
         let condition = |row: Option<&CasRow>| target_of(row) == from;
-        let outcome =
-            self.rows.compare_and_set(read, expected_row, condition, |stamp| vec![row_bytes(&row(stamp))]).await;
+        let outcome = self
+            .rows
+            .compare_and_set(read, expected_row, condition, |stamp| vec![row_bytes(&row(stamp))])
+            .await;
         self.names.remove(&name.to_owned());
         match outcome? {
             CasOutcome::Written => Ok(None),

@@ -60,7 +60,7 @@ impl Control {
     }
 
     /// The unfinished review and its confirmations. One round trip, unless it is known to be finished.
-    pub(crate) async fn open_review(&self) -> DomainResult<Option<(Review, Arc<Confirmations>)>> {
+    pub(crate) async fn unfinished_review(&self) -> DomainResult<Option<(Review, Arc<Confirmations>)>> {
         let Some(review) = self.review() else { return Ok(None) };
         let cached = self.cached_confirmations(review);
         if cached.as_ref().is_some_and(|cached| cached.is_finished) {
@@ -88,7 +88,7 @@ impl Control {
             return Ok(false);
         }
         // Boxed, so that the futures of all requests do not grow for this rare case.
-        Ok(Box::pin(self.open_review()).await?.is_some_and(|(_, confirmed)| !confirmed.covers(&item)))
+        Ok(Box::pin(self.unfinished_review()).await?.is_some_and(|(_, confirmed)| !confirmed.covers(&item)))
     }
 
     /// Whether client requests that depend on `item` must be refused until it is confirmed. Calls `item` only if the review pauses clients.
@@ -104,7 +104,7 @@ impl Control {
     /// Concurrent confirmations through two gateways can overwrite each other. The lost items then appear as unconfirmed again.
     pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
         let _guard = self.review_state.changes.lock().await;
-        let Some((current, stored)) = self.open_review().await? else { return Ok(()) };
+        let Some((current, stored)) = self.unfinished_review().await? else { return Ok(()) };
         if current != review {
             return Err(DomainError::Contention);
         }

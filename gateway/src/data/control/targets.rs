@@ -31,7 +31,7 @@ impl Control {
     /// The targets that may be used now. After a gateway's removal, targets are paused until the operator reviews them.
     pub async fn active_targets(&self) -> Result<Targets, DomainError> {
         let targets = self.targets().await?;
-        self.open_review().await?; // Refreshes the cached confirmations that `without_paused` uses.
+        self.unfinished_review().await?; // Refreshes the cached confirmations that `without_paused` uses.
         Ok(self.without_paused(targets))
     }
 

@@ -136,9 +136,9 @@ impl Feed {
     }
 
     /// Reads the watermarks of each node of a read quorum. A node whose release predates change feeds counts as having none.
-    pub(super) async fn read_marks(&self, shard: Shard) -> Result<Vec<Watermarks>, DomainError> {
+    pub(super) async fn read_watermarks(&self, shard: Shard) -> Result<Vec<Watermarks>, DomainError> {
         let rows = self.read_rows(shard, FeedRow::WATERMARKS_KEY.to_vec()).await?;
-        Ok(rows.iter().map(|row| row.as_ref().and_then(FeedRow::marks).unwrap_or_default()).collect())
+        Ok(rows.iter().map(|row| row.as_ref().and_then(FeedRow::watermarks).unwrap_or_default()).collect())
     }
 
     async fn read_rows(&self, shard: Shard, sort_key: Vec<u8>) -> Result<Vec<Option<FeedRow>>, DomainError> {

@@ -220,7 +220,7 @@ impl Outbox {
         let (feed, shard) = (self.feed.clone(), self.shard);
         let receipt = match receipt {
             Some(receipt) => receipt,
-            None => feed.read_marks(shard).await?.into_iter().collect(),
+            None => feed.read_watermarks(shard).await?.into_iter().collect(),
         };
         feed.record_receipt(shard, &receipt);
         if !receipt.is_open() {

@@ -78,7 +78,7 @@ impl Feed {
 
     /// Closes the feed and deletes its events. One round trip if it has never been opened.
     pub async fn close(&self, shard: Shard) -> Result<(), DomainError> {
-        if self.read_marks(shard).await?.iter().all(Watermarks::is_zero) {
+        if self.read_watermarks(shard).await?.iter().all(Watermarks::is_zero) {
             return Ok(());
         }
         let (marks, newest) = self.raise(shard, Watermarks::default()).await?;

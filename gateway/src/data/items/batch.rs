@@ -87,8 +87,10 @@ impl Items {
         let (singles, ranges): (Vec<usize>, Vec<usize>) =
             (0..searches.len()).partition(|index| searches[*index].single_item);
         self.read_singles(bucket, searches, &singles, &response_bytes, &mut pages).await?;
-        let reads: Vec<_> =
-            ranges.into_iter().map(|index| self.search(bucket, &searches[index], index, &response_bytes)).collect();
+        let reads: Vec<_> = ranges
+            .into_iter()
+            .map(|index| self.search(bucket, &searches[index], index, &response_bytes))
+            .collect();
         let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
         for (index, page) in read {
             pages[index] = page;

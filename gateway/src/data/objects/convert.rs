@@ -90,7 +90,7 @@ impl Plan for SwapBlocks<'_> {
         // references, so update the new ones too.
         if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class };
-            self.objects.blocks.raise_class(referrer, &self.referenced.blocks).await?;
+            self.objects.blocks.change_class(referrer, &self.referenced.blocks).await?;
             self.class = class;
         }
         self.is_id_used = true;

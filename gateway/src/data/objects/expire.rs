@@ -59,8 +59,8 @@ impl Plan for DeleteIfCurrent<'_> {
 
 /// Extracts row `n` of a refused batch as a write of its own, so that its outcome is looked up by the row's stamp instead of the batch's.
 fn refused_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
-    let what = batch.for_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
-    RefusedWrite { stamp, what, companions: Vec::new() }
+    let unacked_rows = batch.for_row(n).unacked_rows.into_iter().map(|row| row.restamped(stamp)).collect();
+    RefusedWrite { stamp, unacked_rows, companions: Vec::new() }
 }
 
 impl Objects {

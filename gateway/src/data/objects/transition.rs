@@ -100,6 +100,6 @@ impl Objects {
         };
         let owner = BlockOwner::of_version(row, version);
         let referrer = Referrer { version: version.blocks_id(), owner: &owner, class: StorageClass::Coded };
-        self.blocks.raise_class(referrer, &blocks).await
+        self.blocks.change_class(referrer, &blocks).await
     }
 }

@@ -181,12 +181,12 @@ impl ConditionalWrite {
     /// Sets the rows that are written if the write aborts after an attempt was sent. That attempt may have changed rows of versions on
     /// some nodes, and anti-entropy would spread the change.
     pub(crate) fn restore_on_abort(&mut self, rows: Vec<ObjectRow>) {
-        self.operation.withdraw(rows);
+        self.operation.set_compensating_rows(rows);
     }
 
     /// As [`ConditionalWrite::restore_on_abort`], with tombstones for the versions that the attempts create.
     pub(crate) fn delete_on_abort(&mut self, tombstones: Vec<ObjectRow>) {
-        self.operation.withdraw(tombstones.clone());
+        self.operation.set_compensating_rows(tombstones.clone());
         self.created = tombstones.into();
     }
 }
@@ -439,9 +439,10 @@ impl ConditionalWrite {
 
     /// Aborts all attempts but the one whose version is in `slot`.
     async fn abort_except(&mut self, slot: Slot) -> DomainResult<StepOutcome> {
-        self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
+        self.operation
+            .set_compensating_rows(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
         let step_outcome = self.operation.fail().await.map_err(|e| self.to_domain_error(e))?;
-        self.operation.withdraw(self.created.to_vec());
+        self.operation.set_compensating_rows(self.created.to_vec());
         Ok(step_outcome)
     }
 

@@ -49,7 +49,8 @@ impl Rows {
             if remaining.is_zero() {
                 return Err(failed("the read took too long".into()));
             }
-            match tokio::time::timeout(remaining, self.store.write_rows(placement, WriteMode::Merge, batch)).await
+            match tokio::time::timeout(remaining, self.store.write_rows(placement, WriteMode::Merge, batch))
+                .await
             {
                 Ok(Ok(WriteOutcome::Done)) => Ok(()),
                 Ok(Ok(WriteOutcome::Outdated(_))) => {

@@ -12,7 +12,8 @@ use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::time::Duration;
 
 /// The backoff between attempts after a write conflict.
-const CONFLICT_BACKOFF: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
+const CONFLICT_BACKOFF: BackOff =
+    BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 
 impl Rows {
     /// Writes a row that replicas merge with their own, so it cannot be outdated. One round trip.
@@ -69,7 +70,8 @@ impl PlainAttempts<'_> {
     pub(crate) async fn retry_above(&mut self, newest: Stamp) -> DomainResult<()> {
         self.floor = self.floor.max(newest);
         if self.is_retry() {
-            tokio::time::sleep(CONFLICT_BACKOFF.random(self.refused as u32, self.rows.env.random_u64())).await;
+            tokio::time::sleep(CONFLICT_BACKOFF.random(self.refused as u32, self.rows.env.random_u64()))
+                .await;
         }
         self.refused += 1;
         if self.refused < MAX_WRITE_ATTEMPTS { Ok(()) } else { Err(DomainError::Contention) }

@@ -1,7 +1,7 @@
 //! [`Store`] over the real storage nodes. Each method is one call of `proto`, which implements quorums, retries and
 //! hedging.
 
-use super::error::{to_store_error, to_block_put_error};
+use super::error::{to_block_put_error, to_store_error};
 use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::LocalBlockReader;
@@ -205,8 +205,8 @@ impl Conditional for ConditionalCalls {
         self.0.has_sent_attempt()
     }
 
-    fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.0.withdraw(rows);
+    fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>) {
+        self.0.set_compensating_rows(rows);
     }
 
     fn allow_reapply(&mut self) {
@@ -286,7 +286,8 @@ impl Store for ClusterStore {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
-        match quorum::write(&self.cluster, placement, WriteRows::new(mode, rows), Bytes::new(), verdict).await {
+        match quorum::write(&self.cluster, placement, WriteRows::new(mode, rows), Bytes::new(), verdict).await
+        {
             Ok(_) => Ok(WriteOutcome::Done),
             Err(QuorumError::Rejected { replies }) => {
                 Ok(WriteOutcome::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))

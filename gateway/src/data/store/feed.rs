@@ -67,8 +67,9 @@ impl FeedStore for ClusterFeeds {
         let write = WriteRows { mode: WriteMode::Merge, rows: Vec::new(), events };
         let (placement, accept) =
             (placement_hash_of(&shard.partition_key()), |_: &WriteRowsReply| Verdict::Accept);
-        let replies =
-            quorum::write(&self.cluster, placement, write, Bytes::new(), accept).await.map_err(to_store_error)?;
+        let replies = quorum::write(&self.cluster, placement, write, Bytes::new(), accept)
+            .await
+            .map_err(to_store_error)?;
         Ok(replies.iter().map(|reply| reply.feed).collect())
     }
 

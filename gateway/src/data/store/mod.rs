@@ -89,8 +89,8 @@ pub trait Conditional: Send + Sync {
     /// Whether some node may hold the row of an earlier attempt. If so, the next attempt cannot reuse an unversioned version id.
     fn has_sent_attempt(&self) -> bool;
 
-    /// See [`hayloft_proto::quorum::cas::Operation::withdraw`].
-    fn withdraw(&mut self, rows: Vec<ObjectRow>);
+    /// See [`hayloft_proto::quorum::cas::Operation::set_compensating_rows`].
+    fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>);
 
     /// Sets the request's idempotency token. Call this before `prepare`. See [`hayloft_common::cas::IdempotencyToken`].
     fn set_token(&mut self, token: IdempotencyToken);

@@ -50,7 +50,9 @@ where
     M: Message + Clone,
     Stale<M>: Message<Reply = M::Reply>,
 {
-    let all = reachable::read(cluster, placement, &message, &Stale(message.clone())).await.map_err(to_store_error)?;
+    let all = reachable::read(cluster, placement, &message, &Stale(message.clone()))
+        .await
+        .map_err(to_store_error)?;
     // Report a write quorum so that callers skip the write-back, which cannot succeed offline.
     Ok(Replies { all, from_write_quorum: true })
 }

@@ -52,7 +52,7 @@ impl Conditional for Refusing {
         false
     }
 
-    fn withdraw(&mut self, _: Vec<ObjectRow>) {}
+    fn set_compensating_rows(&mut self, _: Vec<ObjectRow>) {}
 
     fn set_token(&mut self, _: IdempotencyToken) {}
 

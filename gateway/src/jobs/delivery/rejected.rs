@@ -32,5 +32,8 @@ pub(super) async fn increment(
     now_ms: u64,
 ) -> Result<(), DomainError> {
     let before = read(gateway, shard, target).await?.map_or(0, |dropped| dropped.count);
-    gateway.feed.advance(shard, &cursor_name(target), Cursor { generation: before + 1, date: now_ms * 1000 }).await
+    gateway
+        .feed
+        .advance(shard, &cursor_name(target), Cursor { generation: before + 1, date: now_ms * 1000 })
+        .await
 }

@@ -231,7 +231,8 @@ async fn run(
 impl Round<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
         self.lease.renew(self.gateway).await?;
-        caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.scan_versions()).await?;
+        caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, self.scan_versions())
+            .await?;
         if self.rules.aborts_uploads() {
             self.abort_expired_uploads().await?;
         }

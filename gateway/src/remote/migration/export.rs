@@ -243,7 +243,12 @@ impl Export<'_> {
     }
 
     /// Uploads an object unless the other store has the same content.
-    async fn update(&self, ours: &ObjectEntry, theirs: Option<ObjectVersion>, is_listing_complete: bool) -> Outcome {
+    async fn update(
+        &self,
+        ours: &ObjectEntry,
+        theirs: Option<ObjectVersion>,
+        is_listing_complete: bool,
+    ) -> Outcome {
         let theirs = match theirs {
             None if !is_listing_complete => {
                 self.copier.scan(PAGE).find(Some(&ours.key), LOOKUP_PAGES).await?.map(|found| found.version)

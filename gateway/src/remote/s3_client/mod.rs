@@ -19,7 +19,7 @@ use crate::data::{
     Connector, DomainError, Download, ListStart, Listed, Listing, ObjectEntry, ObjectPermission, RemoteAcl,
     RemoteBucket, RemoteHead, RemoteVersion, Upload, VersionMarker,
 };
-use crate::http::client::{Client, Received, Remote};
+use crate::http::client::{Client, Remote, ResponseStream};
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
@@ -153,7 +153,10 @@ impl S3Bucket {
     ///
     /// Some stores decompress an object unless the request accepts its `Content-Encoding`, while some proxies compress any response if
     /// allowed to. `Accept-Encoding` is therefore sent only on a retry, after the first response was transformed.
-    async fn request_object(&self, call: Call<'_>) -> Result<Result<Response<Received>, Reply>, DomainError> {
+    async fn request_object(
+        &self,
+        call: Call<'_>,
+    ) -> Result<Result<Response<ResponseStream>, Reply>, DomainError> {
         let first = self.http.stream(&call).await?;
         if !first.as_ref().is_ok_and(|response| reply::is_transformed(response.headers())) {
             return Ok(first);

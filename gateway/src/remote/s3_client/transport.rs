@@ -5,7 +5,7 @@ use super::support::Support;
 use crate::data::DomainError;
 use crate::data::overlay::remote::unexpected;
 use crate::http::body::ResponseBody;
-use crate::http::client::{Client, Received, Remote, read_all};
+use crate::http::client::{Client, Remote, ResponseStream, read_all};
 use crate::http::{date, percent};
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
@@ -21,9 +21,11 @@ use tokio::time::{Instant, sleep};
 /// Longest listing or other document that is read.
 const MAX_DOCUMENT: usize = 16 << 20;
 /// Reads get few retries, because a client may be waiting and has its own retries.
-const READ_RETRIES: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
+const READ_RETRIES: Retries =
+    Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
 /// Writes get more retries, because a failed write ends an export.
-const WRITE_RETRIES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
+const WRITE_RETRIES: Retries =
+    Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
 /// Caps `Retry-After`, so that a bad value cannot suspend replication for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
@@ -118,7 +120,7 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    async fn read(response: Response<Received>) -> Result<Self, DomainError> {
+    async fn read(response: Response<ResponseStream>) -> Result<Self, DomainError> {
         let (parts, body) = response.into_parts();
         let body = read_all(body, MAX_DOCUMENT).await.map_err(unexpected)?;
         Ok(Self { status: parts.status, headers: parts.headers, code: reply::error_code(&body), body })
@@ -278,7 +280,7 @@ impl Transport {
         call: &Call<'_>,
         body: ResponseBody,
         form: CanonicalForm,
-    ) -> Result<Response<Received>, DomainError> {
+    ) -> Result<Response<ResponseStream>, DomainError> {
         let (mut remote, mut credentials) = (self.endpoint.clone(), self.credentials.clone());
         if let Some(region) = self.behavior.lock().region.clone() {
             remote.host = host_in_region(&remote.host, &region);
@@ -333,8 +335,8 @@ impl Transport {
         &self,
         call: &Call<'_>,
         body: impl Fn() -> ResponseBody,
-        streams: impl Fn(&Response<Received>) -> bool,
-    ) -> Result<Result<Response<Received>, Reply>, DomainError> {
+        streams: impl Fn(&Response<ResponseStream>) -> bool,
+    ) -> Result<Result<Response<ResponseStream>, Reply>, DomainError> {
         let mut retries = if call.method.is_safe() { READ_RETRIES } else { WRITE_RETRIES };
         let (mut attempt, mut pause, mut form) = (1, BACKOFF, CanonicalForm::Encoded);
         loop {
@@ -377,8 +379,8 @@ impl Transport {
     pub(super) async fn stream(
         &self,
         call: &Call<'_>,
-    ) -> Result<Result<Response<Received>, Reply>, DomainError> {
-        let is_object = |response: &Response<Received>| {
+    ) -> Result<Result<Response<ResponseStream>, Reply>, DomainError> {
+        let is_object = |response: &Response<ResponseStream>| {
             matches!(response.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT)
         };
         self.send(call, || ResponseBody::Empty, is_object).await
@@ -402,7 +404,7 @@ impl Transport {
 
     /// Reads a subresource of an object. `None`: the store has ignored the query, and sent the object.
     pub(super) async fn subresource(&self, call: &Call<'_>) -> Result<Option<Reply>, DomainError> {
-        let is_object = |response: &Response<Received>| {
+        let is_object = |response: &Response<ResponseStream>| {
             let has = |name| response.headers().contains_key(name);
             response.status() == StatusCode::OK && has(header::ETAG) && has(header::LAST_MODIFIED)
         };

@@ -19,7 +19,7 @@ pub(super) type LiveVersions = BTreeMap<VersionId, BTreeSet<Hash>>;
 /// The live versions of a quiescent cluster.
 pub(super) async fn live_versions(world: &World) -> anyhow::Result<LiveVersions> {
     let nodes = inspect::cluster(world, false).await?.nodes;
-    let mut live_versions: LiveVersions = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
+    let mut live_versions: LiveVersions = nodes.iter().flat_map(|node| node.live_versions.clone()).collect();
     for (version, blocks) in nodes.iter().flat_map(|node| &node.manifests) {
         live_versions.entry(*version).and_modify(|all| all.extend(blocks));
     }

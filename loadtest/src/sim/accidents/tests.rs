@@ -386,7 +386,7 @@ fn a_rolled_back_node_waits_for_a_replica_behind_a_bridge() {
         knobs.add_node(0, 0);
         knobs.workers.tombstone_delay = Duration::from_secs(1);
         knobs.gateways[0].zone = 1;
-        (knobs.nat.closed, knobs.nat.inbound) = ([1, 2].into(), Inbound::Dropped);
+        (knobs.nat.hosts, knobs.nat.inbound) = ([1, 2].into(), Inbound::Dropped);
     };
     assert_eq!(violation(None, behind_nat, &[Accident::Stop(0), Accident::RollBack(1)]), None);
 }

@@ -57,7 +57,7 @@ pub(super) async fn change(ctx: SimContext) {
 async fn publish(ctx: &SimContext, random: &mut StdRng) -> Generation {
     let world = &ctx.world;
     loop {
-        if let Some(host) = any(random, &world.hosts_that_are(HostStatus::Member))
+        if let Some(host) = any(random, &world.hosts_with_status(HostStatus::Member))
             && let Some(generation) = start_generation(world, host).await
         {
             // Wait for a gateway to save the key, because faults can destroy a storage node permanently but never a gateway.
@@ -118,7 +118,7 @@ fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generatio
 /// The key state of each member, or `None` if it is not running.
 fn key_states(world: &World) -> Vec<Option<KeyState>> {
     let state_of = |host: HostId| world.membership(host).map(|running| running.cluster().key_state());
-    world.hosts_that_are(HostStatus::Member).into_iter().map(state_of).collect()
+    world.hosts_with_status(HostStatus::Member).into_iter().map(state_of).collect()
 }
 
 /// The only generation in use, once all members have retired the others.
@@ -152,7 +152,12 @@ async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
         if let Some(generation) = now.filter(|_| now == before) {
             return Ok(generation);
         }
-        anyhow::ensure!(world.log.now() < end, "keys {:?}, progress {:?}", key_states(world), progress(world));
+        anyhow::ensure!(
+            world.log.now() < end,
+            "keys {:?}, progress {:?}",
+            key_states(world),
+            progress(world)
+        );
         before = now;
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -127,8 +127,9 @@ impl Consumers {
         trimming::check(&self.shared).await?;
         let events = self.shared.events();
         Ok(self.shared.ctx.journal.read(|writes| {
-            let last =
-                objects.iter().filter_map(|(key, state)| check::wrong_last_event(writes, &events, key, state));
+            let last = objects
+                .iter()
+                .filter_map(|(key, state)| check::wrong_last_event(writes, &events, key, state));
             let (incorrect, misordered) =
                 (check::wrong_events(writes, &events), check::misordered(writes, &events));
             vec![undelivered, unnoticed, incorrect, misordered, last.collect()]

@@ -107,7 +107,7 @@ async fn fenced_during_a_layout_change(ctx: SimContext) -> (usize, Vec<String>) 
     assert_eq!(phase(), Phase::Introduced);
     let rows: Vec<FeedRow> =
         (3..6).flat_map(|host| stored::rows(world, bucket.id(), host).unwrap()).collect();
-    let fenced = rows.iter().filter_map(FeedRow::marks).filter(|marks| marks.fence > 0).count();
+    let fenced = rows.iter().filter_map(FeedRow::watermarks).filter(|marks| marks.fence > 0).count();
     world.network.heal(&links);
     wait_until(|| phase() == Phase::Stable).await;
     tokio::time::sleep(5 * SECOND).await;

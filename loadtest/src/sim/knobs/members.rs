@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 impl Knobs {
     /// Whether the cluster depends on a node for joining or for its routes, so that it must not be lost permanently.
     pub(in crate::sim) fn is_indispensable(&self, host: HostId) -> bool {
-        host == self.members.anchor && !(self.members.joins.is_empty() && self.nat.closed.is_empty())
+        host == self.members.anchor && !(self.members.joins.is_empty() && self.nat.hosts.is_empty())
     }
 
     /// Adds a storage host without a role. Faults affect it if they affect the other nodes of its zone.

@@ -8,8 +8,8 @@ use rand::RngExt as _;
 
 impl Knobs {
     /// Whether a node can be dialled only from its own zone.
-    pub(in crate::sim) fn is_closed(&self, host: HostId) -> bool {
-        self.nat.closed.contains(&host)
+    pub(in crate::sim) fn is_behind_nat(&self, host: HostId) -> bool {
+        self.nat.hosts.contains(&host)
     }
 
     pub(super) fn has_nat(options: &Options) -> bool {
@@ -23,10 +23,10 @@ impl Knobs {
         }
         let random = &mut rng(options.seed, "NAT");
         let open_zone = random.random_bool(0.6).then(|| random.random_range(0..ZONES));
-        let is_closed =
+        let is_behind_nat =
             |host: &HostId| *host != self.members.anchor && Some(self.storage[*host].zone) != open_zone;
         self.nat = Nat {
-            closed: (0..self.storage.len()).filter(is_closed).collect(),
+            hosts: (0..self.storage.len()).filter(is_behind_nat).collect(),
             inbound: pick(random, &[Inbound::Dropped, Inbound::Dropped, Inbound::Refused]),
         };
         for kind in [Kind::MappingsLost, Kind::CrashBridge, Kind::SlowBridge] {

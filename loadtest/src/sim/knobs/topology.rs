@@ -7,7 +7,7 @@ use hayloft_proto::transport::flow_control::RateLimits;
 /// The nodes that accept no connections from other zones.
 #[derive(Clone, Debug, Default)]
 pub(in crate::sim) struct Nat {
-    pub(in crate::sim) closed: Vec<HostId>,
+    pub(in crate::sim) hosts: Vec<HostId>,
     pub(in crate::sim) inbound: Inbound,
 }
 

@@ -65,8 +65,12 @@ impl Liar<'_> {
         let current = cluster.layout();
         let newest = current.newest();
         let repeated = || Layout { version: newest.version + 1, ..newest.clone() };
-        let next =
-            self.random.random_bool(0.3).then(|| self.liar_only_layout(newest)).flatten().unwrap_or_else(repeated);
+        let next = self
+            .random
+            .random_bool(0.3)
+            .then(|| self.liar_only_layout(newest))
+            .flatten()
+            .unwrap_or_else(repeated);
         let layout = current
             .apply(Layout { applied_by: self.random.random(), ..next })
             .unwrap_or_else(|_| (*current).clone());

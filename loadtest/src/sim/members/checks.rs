@@ -36,7 +36,7 @@ pub(in crate::sim) async fn check_quiescent(ctx: &SimContext) {
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
-    for removed in world.hosts_that_are(HostStatus::Removed) {
+    for removed in world.hosts_with_status(HostStatus::Removed) {
         for contact in remaining_contacts(world, removed).await {
             world.fail_run(format!("{} was removed, but {contact}", world.name(removed)));
         }
@@ -50,7 +50,7 @@ pub(in crate::sim) async fn check_quiescent(ctx: &SimContext) {
 /// Every member has the same roster, in memory and in its file, and that roster has the right machines.
 pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
     let mut common = None;
-    for host in world.hosts_that_are(HostStatus::Member) {
+    for host in world.hosts_with_status(HostStatus::Member) {
         let name = world.name(host);
         let roster = world.membership(host).and_then(|running| running.cluster().pool().trust().roster());
         let roster = roster.ok_or_else(|| format!("{name} does not run with a roster"))?;
@@ -97,7 +97,7 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
 
 /// Describes every way in which a removed machine still takes part in the cluster.
 pub(super) async fn remaining_contacts(world: &World, removed: HostId) -> Vec<String> {
-    let members = world.hosts_that_are(HostStatus::Member);
+    let members = world.hosts_with_status(HostStatus::Member);
     let mut found = successful_calls(world, removed, &members).await;
     for member in members {
         for (from, to) in [(removed, member), (member, removed)] {

@@ -131,7 +131,8 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
         member.staged().roles().any(|(_, role)| role.is_some_and(|role| role.capacity == FALSE_NUMBER));
     // Skip the time check for a node without a layout role. With sparse gossip, the liar may be its only clock source. That is harmless, because such
     // a node deletes nothing.
-    let has_other_clock_sources = own_incarnation.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
+    let has_other_clock_sources =
+        own_incarnation.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
     let false_time_ms = world.tester.wall_millis() + NODE_AHEAD_MS - YEAR_MS / 2;
     let beliefs = [
         (peers.iter().any(|info| has_false_address(info.id)), "believes a false address"),
@@ -145,7 +146,10 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
         ),
         (is_staged, "holds a false staged change"),
         (cluster.require(Capability::Shares).is_err(), "believes in a member of an old release"),
-        (has_other_clock_sources && member.confirmed_time_ms() > Some(false_time_ms), "confirms a false time"),
+        (
+            has_other_clock_sources && member.confirmed_time_ms() > Some(false_time_ms),
+            "confirms a false time",
+        ),
         (member.clock_offset_ms().unsigned_abs() > BRIDGE_AHEAD_MS / 2, "follows the clock of a bridge"),
     ];
     beliefs.into_iter().filter_map(|(is_held, belief)| is_held.then_some(belief))
@@ -157,7 +161,7 @@ pub(in crate::sim) fn check_nodes_are_listed(world: &World) {
         return;
     }
     let (nodes, gateways): (Vec<HostId>, Vec<HostId>) = world
-        .hosts_that_are(HostStatus::Member)
+        .hosts_with_status(HostStatus::Member)
         .into_iter()
         .partition(|host| world.storage_hosts().contains(host));
     for (gateway, peers) in

@@ -35,7 +35,7 @@ pub(super) async fn choose_gateway(
     is_suitable: impl Fn(&Roster) -> bool,
 ) -> HostId {
     loop {
-        let mut gateways = world.hosts_that_are(HostStatus::Member);
+        let mut gateways = world.hosts_with_status(HostStatus::Member);
         gateways.retain(|host| {
             let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
             running.is_some_and(|gateway| {

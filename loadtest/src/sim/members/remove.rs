@@ -68,7 +68,7 @@ pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> 
 
 async fn watch(world: World, removed: HostId) {
     while world.host_status(removed) == HostStatus::Removed {
-        let mut informed = world.hosts_that_are(HostStatus::Member);
+        let mut informed = world.hosts_with_status(HostStatus::Member);
         informed.retain(|host| world.promises(*host).contains(&Promise::Removed(removed)));
         if let Some(call) = successful_calls(&world, removed, &informed).await.first() {
             return world

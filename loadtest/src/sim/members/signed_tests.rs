@@ -51,7 +51,7 @@ async fn wait_for_signatures(world: &World) {
         trust.requires_signatures() && trust.is_signed_layout(&layout_of(world, host), Decision::Committed)
     };
     wait_until("all members have a signed layout", MINUTE, || {
-        world.hosts_that_are(HostStatus::Member).into_iter().all(is_signed)
+        world.hosts_with_status(HostStatus::Member).into_iter().all(is_signed)
     })
     .await;
 }

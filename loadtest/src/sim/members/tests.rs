@@ -160,7 +160,7 @@ fn connections_are_rerouted_when_their_bridge_is_removed() {
     let two_bridges = |knobs: &mut Knobs| {
         knobs.add_bridge(1, 0);
         knobs.add_bridge(2, 0);
-        knobs.nat.closed = vec![0, 1, 2];
+        knobs.nat.hosts = vec![0, 1, 2];
     };
     with_roster(two_bridges, |ctx| async move {
         let world = &ctx.world;

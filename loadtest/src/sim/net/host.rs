@@ -247,7 +247,10 @@ impl Net for SimNet {
         let (accept, incarnation) = {
             let state = self.network.0.lock();
             let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
-            (accept.filter(|_| !state.nat_blocked.contains_key(&(self.host, remote))), state.incarnation(remote))
+            (
+                accept.filter(|_| !state.nat_blocked.contains_key(&(self.host, remote))),
+                state.incarnation(remote),
+            )
         };
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
         let accept = accept.ok_or_else(refused)?;

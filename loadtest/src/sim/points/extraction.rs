@@ -91,7 +91,8 @@ impl<'a> Retirement<'a> {
             None => None,
         };
         let is_complete = partition_of(key).is_some_and(|partition| self.complete.contains(&partition));
-        Ok(is_retired(generation) && (generation == Some(PLAINTEXT) || is_complete && !is_retired(generation_in_point)))
+        Ok(is_retired(generation)
+            && (generation == Some(PLAINTEXT) || is_complete && !is_retired(generation_in_point)))
     }
 }
 

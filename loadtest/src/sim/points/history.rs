@@ -93,8 +93,9 @@ impl NodeHistory {
                 self.follow_catalog(disk)?;
             }
         }
-        let is_ending =
-            |_: &u64, guarantee: &mut Guarantee| guarantee.until.is_some_and(|until| until <= now + poll_interval);
+        let is_ending = |_: &u64, guarantee: &mut Guarantee| {
+            guarantee.until.is_some_and(|until| until <= now + poll_interval)
+        };
         let ending: Vec<_> = self.guarantees.extract_if(.., is_ending).collect();
         Ok(ending.iter().filter_map(|(id, guarantee)| self.point(*id, guarantee)).collect())
     }

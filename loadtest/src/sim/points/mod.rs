@@ -65,7 +65,7 @@ impl Monitor {
         let monitor = Self { ctx: ctx.clone(), nodes: Arc::new(Mutex::new(nodes)) };
         let this = monitor.clone();
         ctx.world.on_commit(move |commit| {
-            if commit.may_begin_state() {
+            if commit.may_precede_mirror_snapshot() {
                 let recorded = this.nodes.lock()[commit.host].record(commit.after.snapshot());
                 this.report(recorded);
             }

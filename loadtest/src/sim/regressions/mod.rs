@@ -68,7 +68,7 @@ pub(super) async fn wait_for_second_layout(world: &World) {
         layout.current.version == 2 && layout.phase == Phase::Stable
     };
     wait_until("the layout is stable", 5 * MINUTE, || {
-        world.hosts_that_are(HostStatus::Member).into_iter().all(is_stable)
+        world.hosts_with_status(HostStatus::Member).into_iter().all(is_stable)
     })
     .await;
 }

@@ -139,7 +139,8 @@ async fn start_scrub(monitor: &Monitor) {
 /// Runs each node's built-in verification. It may report only the missing blocks of failed writes.
 async fn verify_nodes(monitor: &Monitor) {
     let world = monitor.world();
-    let expected_missing: Vec<String> = monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();
+    let expected_missing: Vec<String> =
+        monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();
     let is_expected = |sample: &&String| expected_missing.iter().any(|block| sample.contains(block));
     let nodes: Vec<_> =
         world.storage_hosts().filter_map(|host| Some((host, world.background(host)?))).collect();

@@ -17,7 +17,7 @@ pub(in crate::sim) struct Commit<'a> {
 
 impl Commit<'_> {
     /// Whether this commit updates the record of recovery points. A node does so just before it snapshots its database for the metadata mirror.
-    pub(in crate::sim) fn may_begin_state(&self) -> bool {
+    pub(in crate::sim) fn may_precede_mirror_snapshot(&self) -> bool {
         self.batch.with_prefix(Space::Node, recovery::KEY).next().is_some()
     }
 }
@@ -61,7 +61,7 @@ impl Engine for ObservedEngine {
         let before = self.inner.snapshot();
         self.inner.commit(batch.clone(), durable)?;
         let commit = Commit { host: self.host, batch: &batch, before: &*before, after: &self.inner };
-        if commit.may_begin_state() {
+        if commit.may_precede_mirror_snapshot() {
             // Stop injecting torn snapshots. They model a read during a commit, but no commit can run while the mirror takes its snapshot.
             self.disk.tear_snapshots(false);
         }

@@ -209,7 +209,7 @@ impl World {
             for (b, other) in hosts.iter().enumerate() {
                 let (base, jitter) = knobs.latency[one.zone][other.zone];
                 network.set_latency(a, b, base, jitter);
-                if one.zone != other.zone && knobs.is_closed(b) {
+                if one.zone != other.zone && knobs.is_behind_nat(b) {
                     network.close((a, b), knobs.nat.inbound);
                 }
             }
@@ -312,7 +312,7 @@ impl World {
     }
 
     /// The hosts that have this status.
-    pub(super) fn hosts_that_are(&self, status: HostStatus) -> Vec<HostId> {
+    pub(super) fn hosts_with_status(&self, status: HostStatus) -> Vec<HostId> {
         self.hosts().filter(|host| self.host_status(*host) == status).collect()
     }
 

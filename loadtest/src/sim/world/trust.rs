@@ -75,7 +75,7 @@ impl World {
             return;
         }
         let (founders, authority, root) =
-            (self.hosts_that_are(HostStatus::Member), self.authority(), self.root_key());
+            (self.hosts_with_status(HostStatus::Member), self.authority(), self.root_key());
         let add = |host: &HostId| {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };

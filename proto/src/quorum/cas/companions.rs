@@ -30,7 +30,7 @@ impl CompanionRows {
     }
 
     /// Sets the compensating rows to write if no attempt takes effect, replacing those of any previous call.
-    pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
+    pub fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>) {
         self.compensating = rows;
     }
 

@@ -91,7 +91,7 @@ pub enum StepOutcome {
 pub struct RefusedWrite {
     pub stamp: Stamp,
     /// For each row, the nodes that may have stored it.
-    pub what: Vec<UnackedWrite>,
+    pub unacked_rows: Vec<UnackedWrite>,
     /// The rows that were written in one transaction with the first row.
     pub companions: Vec<RowBytes>,
 }
@@ -99,19 +99,23 @@ pub struct RefusedWrite {
 impl RefusedWrite {
     /// Describes a write of `rows` that was refused as outdated, with the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
-    pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
+    pub fn new(stamp: Stamp, unacked_rows: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
         let may_be_stored = |(row, unacked): (&RowBytes, &UnackedWrite)| {
             cas::supports_cas(row.table) && !unacked.all_refused()
         };
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
-        rows.iter().zip(&what).any(may_be_stored).then(|| Self { stamp, companions: companions(), what })
+        rows.iter().zip(&unacked_rows).any(may_be_stored).then(|| Self {
+            stamp,
+            companions: companions(),
+            unacked_rows,
+        })
     }
 
     /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`].
     #[must_use]
     pub fn for_row(&self, n: usize) -> Self {
-        let what = self.what.get(n).into_iter().cloned().collect();
-        Self { stamp: self.stamp, what, companions: Vec::new() }
+        let unacked_rows = self.unacked_rows.get(n).into_iter().cloned().collect();
+        Self { stamp: self.stamp, unacked_rows, companions: Vec::new() }
     }
 }
 
@@ -156,7 +160,7 @@ impl Operation {
             companion_rows: CompanionRows::new(
                 refused.as_ref().map(|refused| (refused.stamp, refused.companions.clone())),
             ),
-            proposer: Proposer::new(refused.and_then(|refused| refused.what.into_iter().next())),
+            proposer: Proposer::new(refused.and_then(|refused| refused.unacked_rows.into_iter().next())),
             receipt: None,
             layout: cluster.layout(),
             nodes: Vec::new(),
@@ -201,8 +205,8 @@ impl Operation {
 
     /// Sets the compensating rows to write if the condition fails after an attempt was sent, because a node may have stored that
     /// attempt's companion rows. They must be in the same partition, and replace those of any previous call.
-    pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.companion_rows.withdraw(rows);
+    pub fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>) {
+        self.companion_rows.set_compensating_rows(rows);
     }
 
     /// Whether some node may hold the row of an earlier attempt. That node may have started to garbage collect the attempt's version, so

@@ -107,7 +107,11 @@ async fn put_rounds(
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
         let mut tracker = attempt.write_tracker(&sets);
         let nodes: Vec<NodeId> = tracker.nodes().collect();
-        history.record_send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, row_count);
+        history.record_send(
+            &ReplicaSets { sets, version: attempt.layout().current.version },
+            &nodes,
+            row_count,
+        );
         if let Some(deferred) = &deferred {
             for node in nodes {
                 attempt.add(node, deferred.start(epoch, node, &message));

@@ -244,7 +244,8 @@ mod tests {
     #[test]
     fn a_write_supersedes_only_values_that_its_client_has_read() {
         for seed in 0..300 {
-            let mut random_bytes = hayloft_common::hash::Hash::of(&u64::to_le_bytes(seed)).0.into_iter().cycle();
+            let mut random_bytes =
+                hayloft_common::hash::Hash::of(&u64::to_le_bytes(seed)).0.into_iter().cycle();
             let mut gateway = Gateway::new();
             let mut replicas = [Item::new(), Item::new(), Item::new()];
             let mut late: Vec<(usize, Item)> = Vec::new();
@@ -259,8 +260,11 @@ mod tests {
                 let reads_first = random_bytes.next().unwrap_or_default().is_multiple_of(2);
                 let seen = if reads_first { merged.context() } else { Context::new() };
                 // Some values are too large to be sent again with the next write.
-                let large =
-                    if random_bytes.next().unwrap_or_default().is_multiple_of(4) { MAX_RETAINED_PER_ITEM } else { 0 };
+                let large = if random_bytes.next().unwrap_or_default().is_multiple_of(4) {
+                    MAX_RETAINED_PER_ITEM
+                } else {
+                    0
+                };
                 let value = [vec![step], vec![0; large]].concat();
                 let item = gateway.write(&seen, &value);
                 if reads_first {

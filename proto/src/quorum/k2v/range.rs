@@ -78,7 +78,11 @@ fn is_seen(cluster: &Cluster, copies: &ReplicaEntries<'_>) -> bool {
     copies.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
 }
 
-fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, read_excluded_rows: bool) -> Result<Verdict, K2vError> {
+fn classify(
+    cluster: &Cluster,
+    copies: &ReplicaEntries<'_>,
+    read_excluded_rows: bool,
+) -> Result<Verdict, K2vError> {
     if is_seen(cluster, copies) {
         return Ok(Verdict::Excluded);
     }

@@ -283,7 +283,9 @@ fn a_retirement_ends_only_the_change_that_it_names() {
 #[test]
 fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
     let roster = with_keys_wrapped_by(
-        &with_invited_gateway(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))),
+        &with_invited_gateway(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(
+            &three_node_roster(),
+        )))),
         GATEWAY,
     );
     let credential = Roster::decode(&roster.credential(id(THIRD_GATEWAY))).unwrap();

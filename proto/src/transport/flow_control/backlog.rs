@@ -60,13 +60,13 @@ impl Backlog {
     }
 
     /// As [`Backlog::time_for`], if a block has arrived since `start`.
-    pub(crate) fn time_since(&self, start: Instant, bytes: usize) -> Option<Duration> {
+    pub(crate) fn time_for_if_active_since(&self, start: Instant, bytes: usize) -> Option<Duration> {
         let state = self.0.lock();
         state.time_for(bytes).filter(|_| state.arrived_at > Some(start))
     }
 
     /// Estimates the queued bytes that may have delayed a block sent at `began`. If nothing has arrived since, returns only the block's size.
-    pub(crate) fn ahead_of(&self, began: Instant, bytes: usize) -> usize {
+    pub(crate) fn bytes_queued_ahead(&self, began: Instant, bytes: usize) -> usize {
         let state = self.0.lock();
         if state.arrived_at > Some(began) { state.queued.max(bytes) } else { bytes }
     }
@@ -82,7 +82,7 @@ impl Backlog {
     }
 
     /// The estimated time until `bytes` more have arrived. A stalled peer is expected to take at least as long as it has stalled.
-    pub(crate) fn wait_for(&self, bytes: usize) -> Duration {
+    pub(crate) fn estimated_wait(&self, bytes: usize) -> Duration {
         let state = self.0.lock();
         let stalled = state.since.filter(|_| state.queued > 0).map(|since| since.elapsed());
         state.time_for(state.queued + bytes).max(stalled).unwrap_or_default()
@@ -114,14 +114,14 @@ mod tests {
     async fn wait_estimate_reflects_queue_length_throughput_and_stalls() {
         let (backlog, block, second) = (Arc::<Backlog>::default(), 1 << 20, Duration::from_secs(1));
         let [first, next, last] = [(); 3].map(|()| backlog.add(block));
-        assert_eq!((backlog.time_for(block), backlog.wait_for(block)), (None, Duration::ZERO));
+        assert_eq!((backlog.time_for(block), backlog.estimated_wait(block)), (None, Duration::ZERO));
         sleep(second).await;
         first.arrived(block);
-        assert_eq!(backlog.wait_for(block), 3 * second);
+        assert_eq!(backlog.estimated_wait(block), 3 * second);
         sleep(9 * second).await;
-        assert_eq!(backlog.wait_for(block), 9 * second);
+        assert_eq!(backlog.estimated_wait(block), 9 * second);
         drop((next, last));
-        assert_eq!(backlog.wait_for(block), second);
+        assert_eq!(backlog.estimated_wait(block), second);
         sleep(ESTIMATE_TTL).await;
         assert_eq!(backlog.time_for(block), None);
     }

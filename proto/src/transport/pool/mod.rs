@@ -188,7 +188,7 @@ impl Pool {
 
     /// How long a block of `bytes` would wait for the blocks that are already on their way to a peer.
     pub fn upload_backlog(&self, id: NodeId, bytes: usize) -> Duration {
-        self.meter(id).backlog(Direction::Upload).wait_for(bytes)
+        self.meter(id).backlog(Direction::Upload).estimated_wait(bytes)
     }
 
     pub(crate) fn sparse(&self) -> Sparse {

@@ -62,7 +62,8 @@ pub(crate) fn assign_positions(
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
 pub(crate) fn remove_collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     let position_key = entry(POSITION, &[key]);
-    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, split_at_sort_key(key)) else {
+    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, split_at_sort_key(key))
+    else {
         return Ok(());
     };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));

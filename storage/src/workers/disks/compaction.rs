@@ -135,7 +135,7 @@ impl Compaction {
         let mut disks = Vec::new();
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
             let appending =
-                tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
+                tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.active_segment(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
             disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
         }

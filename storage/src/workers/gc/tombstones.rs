@@ -123,11 +123,14 @@ impl Worker<Background> for Tombstones {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let (delay, confirmation_gap) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
+        let (delay, confirmation_gap) =
+            (background.settings.tombstone_delay, background.settings.tombstone_settle);
         // Stagger the replicas, so that each has time for both confirmations before the next takes over.
-        let schedule = Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * confirmation_gap };
-        let poll_interval =
-            schedule.poll_interval().min(Schedule { delay: confirmation_gap, per_rank_delay: confirmation_gap }.poll_interval());
+        let schedule =
+            Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * confirmation_gap };
+        let poll_interval = schedule
+            .poll_interval()
+            .min(Schedule { delay: confirmation_gap, per_rank_delay: confirmation_gap }.poll_interval());
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(poll_interval));
         }

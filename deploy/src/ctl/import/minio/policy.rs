@@ -239,5 +239,6 @@ fn is_equivalent(conditions: &Conditions) -> bool {
             && !values.iter().any(|value| value.contains("${"))
     });
     let statement = json!({"Effect": "Allow", "Action": "s3:*", "Resource": "*", "Condition": condition_json(conditions)});
-    has_same_semantics && Policy::parse_session(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
+    has_same_semantics
+        && Policy::parse_session(json!({"Statement": statement}).to_string().as_bytes()).is_ok()
 }

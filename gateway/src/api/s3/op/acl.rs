@@ -21,7 +21,8 @@ const OWNER_FULL_CONTROL: &str = "bucket-owner-full-control";
 const OWNER_READ: &str = "bucket-owner-read";
 const USER_GRANTEE_TAG: &str =
     "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\"";
-const GROUP_GRANTEE_TAG: &str = "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"Group\"";
+const GROUP_GRANTEE_TAG: &str =
+    "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"Group\"";
 /// Headers that grant one permission each.
 const GRANTS: [(&str, Permission); 5] = [
     ("x-amz-grant-full-control", Permission::FullControl),
@@ -271,9 +272,10 @@ async fn response(
         match &to {
             Grantee::AllUsers => xml.raw_open(GROUP_GRANTEE_TAG).text("URI", ALL_USERS),
             Grantee::Keys => xml.raw_open(GROUP_GRANTEE_TAG).text("URI", AUTHENTICATED_USERS),
-            Grantee::BucketOwner => {
-                xml.raw_open(USER_GRANTEE_TAG).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
-            }
+            Grantee::BucketOwner => xml
+                .raw_open(USER_GRANTEE_TAG)
+                .text("ID", &bucket_owner.id)
+                .text("DisplayName", &bucket_owner.name),
             Grantee::Key(id) if *id == owner.id => {
                 xml.raw_open(USER_GRANTEE_TAG).text("ID", id).text("DisplayName", &owner.name)
             }

@@ -102,7 +102,8 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     cx.report_encryption(&mut response, &done.encryption);
     set_new_version(response.headers_mut(), done.version);
     let size_and_mtime = (done.size, done.modified_ms);
-    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
+    let expiry =
+        rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
     report_source_version(&cx, &mut response, source_bucket, &head).await?;
     Ok(response)

@@ -16,8 +16,12 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let condition =
         condition::of_delete(&cx.request.headers)?.map(|precondition| cx.request.with_token(precondition));
     let key = cx.object_key()?;
-    let deletion =
-        Deletion { key: key.to_owned(), version, condition, bypass: lock::bypasses_governance(&cx, cx.permit()?)? };
+    let deletion = Deletion {
+        key: key.to_owned(),
+        version,
+        condition,
+        bypass: lock::bypasses_governance(&cx, cx.permit()?)?,
+    };
     let deleted = cx.gateway.overlay.remove(&bucket, deletion).await?;
     let mut response = empty(StatusCode::NO_CONTENT);
     if deleted.marker.is_some() {
@@ -37,7 +41,12 @@ pub(in crate::api::s3) async fn objects(mut cx: Context, bucket: Arc<Bucket>) ->
         match decided {
             Ok(permit) => {
                 let condition = precondition.map(|precondition| cx.request.with_token(precondition));
-                allowed.push(Deletion { key, version, condition, bypass: lock::bypasses_governance(&cx, &permit)? });
+                allowed.push(Deletion {
+                    key,
+                    version,
+                    condition,
+                    bypass: lock::bypasses_governance(&cx, &permit)?,
+                });
                 permits.push(permit);
             }
             Err(error) => refused.push((key, version, cx.refusal(error))),

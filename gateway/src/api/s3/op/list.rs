@@ -200,8 +200,12 @@ pub(in crate::api::s3) async fn versions(cx: Context, bucket: Arc<Bucket>) -> S3
             VersionStart::After(key.to_owned(), version.parse().map_err(invalid)?)
         }
     };
-    let list =
-        ListVersions { prefix: params.prefix.clone(), delimiter: params.delimiter.clone(), start, max: params.max };
+    let list = ListVersions {
+        prefix: params.prefix.clone(),
+        delimiter: params.delimiter.clone(),
+        start,
+        max: params.max,
+    };
     let listing = cx.gateway.objects.list_versions(&bucket, list).await?;
     let mut xml = XmlWriter::with_root("ListVersionsResult");
     xml.text("Name", &request.bucket).text("KeyMarker", &params.encode_key(key_marker));
@@ -229,8 +233,12 @@ pub(in crate::api::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3R
             UploadStart::After(key.to_owned(), id)
         }
     };
-    let list =
-        ListUploads { prefix: params.prefix.clone(), delimiter: params.delimiter.clone(), start, max: params.max };
+    let list = ListUploads {
+        prefix: params.prefix.clone(),
+        delimiter: params.delimiter.clone(),
+        start,
+        max: params.max,
+    };
     let listing = cx.gateway.objects.list_uploads(&bucket, list).await?;
     let mut xml = XmlWriter::with_root("ListMultipartUploadsResult");
     xml.text("Bucket", &request.bucket)
@@ -259,7 +267,9 @@ pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &Uploa
 }
 
 fn write_upload(xml: &mut XmlWriter, params: &ListParams, entry: &UploadEntry, request: &S3Request) {
-    xml.open("Upload").text("Key", &params.encode_key(&entry.key)).text("UploadId", &entry.upload.to_string());
+    xml.open("Upload")
+        .text("Key", &params.encode_key(&entry.key))
+        .text("UploadId", &entry.upload.to_string());
     write_initiator(xml, "Initiator", entry, request);
     write_initiator(xml, "Owner", entry, request);
     xml.text("StorageClass", entry.class.s3_name()).text("Initiated", &date::iso(entry.created_ms));

@@ -41,8 +41,11 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     }
     let (filter, ping_interval) = (Arc::new(filter(request)?), ping_interval(request)?);
     let shard_count = usize::from(bucket.row.index_shards);
-    let resumed =
-        request.query.get(RESUME_PARAMETER).map(|text| Position::parse(text, bucket.id(), shard_count)).transpose()?;
+    let resumed = request
+        .query
+        .get(RESUME_PARAMETER)
+        .map(|text| Position::parse(text, bucket.id(), shard_count))
+        .transpose()?;
     let poll = cx.gateway.items.admit_poll(shard_count, request.requester.is_anonymous())?;
     // Open the feed before responding: clients expect an event for every write that begins after the response headers are sent.
     let opened = cx.gateway.control.open_feed(bucket.id()).await?;
@@ -104,8 +107,9 @@ impl Position {
     }
 
     fn parse(text: &str, bucket: BucketId, shards: usize) -> S3Result<Self> {
-        let refused =
-            |why: &str| S3Error::argument(RESUME_PARAMETER, text, format!("{why} Listen without it to start from now."));
+        let refused = |why: &str| {
+            S3Error::argument(RESUME_PARAMETER, text, format!("{why} Listen without it to start from now."))
+        };
         let mut parts = text.split('_');
         let tag = parts.next().unwrap_or_default();
         match parts.map(str::parse).collect::<Result<Vec<Cursor>, _>>() {

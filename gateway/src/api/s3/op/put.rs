@@ -55,7 +55,8 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     set_new_version(response.headers_mut(), done.version);
     set_checksum(response.headers_mut(), done.checksum.as_ref(), 0);
     let size_and_mtime = (done.size, done.modified_ms);
-    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
+    let expiry =
+        rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, size_and_mtime, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
 }

@@ -316,7 +316,10 @@ impl<T> Queue<T> {
     /// The entry of the same key that blocks entry `id`, if any.
     fn blocked_by(&self, id: Id) -> Option<Id> {
         let entry = self.entries.get(&id).filter(|entry| !entry.is_detached)?;
-        self.key_queues.get(&entry.position.key).map(|key_queue| key_queue.current).filter(|current| *current != id)
+        self.key_queues
+            .get(&entry.position.key)
+            .map(|key_queue| key_queue.current)
+            .filter(|current| *current != id)
     }
 
     /// Drops the entries that `cursor` has passed.

@@ -116,7 +116,12 @@ impl Replicator<'_> {
                 });
                 let (no_events, mut lookups) = (Evidence::default(), Vec::new());
                 for remote_object in &extra {
-                    lookups.push(replica.is_superseded(&remote_object.key, None, &remote_object.version, &no_events));
+                    lookups.push(replica.is_superseded(
+                        &remote_object.key,
+                        None,
+                        &remote_object.version,
+                        &no_events,
+                    ));
                 }
                 let deleted = extra.iter().zip(all(lookups).await?).filter(|(_, is_deleted)| *is_deleted);
                 jobs.extend(deleted.map(|(remote_object, _)| (remote_object.key.clone(), Job::default())));
@@ -134,7 +139,8 @@ impl Replicator<'_> {
                 for local_object in objects {
                     let remote_object = listed.get(&local_object.key);
                     let looks_equal = remote_object.is_some_and(|remote_object| {
-                        (remote_object.size, &remote_object.etag) == (local_object.version.size, &local_object.version.etag)
+                        (remote_object.size, &remote_object.etag)
+                            == (local_object.version.size, &local_object.version.etag)
                     });
                     if !looks_equal {
                         differing.push((local_object.key.clone(), local_object.version.etag));

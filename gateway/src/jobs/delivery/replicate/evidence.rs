@@ -133,7 +133,8 @@ impl Evidence {
         let null = self.removed_current_null.filter(was_newest).filter(|_| local_key.last_purge.is_none());
         let removal = removed_version.max(null);
         let events = [self.cause_of(local_key.etag), removal.map(|(_, time)| time)].into_iter().flatten();
-        let is_replaced = |written: &Stamp| Some(*written) < local_key.stamp && is_after_purge(written.micros);
+        let is_replaced =
+            |written: &Stamp| Some(*written) < local_key.stamp && is_after_purge(written.micros);
         // Round down to seconds, the precision of HEAD, so that dates from HEAD and from listings lead to the same decision.
         let after_upload = uploaded_ms / 1000 * 1000..=now_ms + CLOCK_TOLERANCE_MS;
         let mut dates = events.clone().map(|time| time.time_ms).chain(local_key.changed_ms);

@@ -61,7 +61,8 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
 /// Opens the replica's copy of the local version `local_object`. Tries the replica's current object first, then its noncurrent versions.
 async fn open_copy(copier: &Copier, key: &str, local_object: &ObjectHead) -> Result<Download, DomainError> {
     let is_copy = |Download { remote_head, .. }: &Download| {
-        remote_head.head.version.etag == local_object.version.etag || original_etag(remote_head) == local_object.version.etag
+        remote_head.head.version.etag == local_object.version.etag
+            || original_etag(remote_head) == local_object.version.etag
     };
     if let Some(current) = copier.remote.open(key, None, None).await?.filter(is_copy) {
         return Ok(current);
@@ -69,7 +70,8 @@ async fn open_copy(copier: &Copier, key: &str, local_object: &ObjectHead) -> Res
     for remote_object in history_of(&*copier.remote, key).await? {
         if !remote_object.is_latest
             && remote_object.version.size == local_object.version.size
-            && let Some(old) = copier.remote.open(key, remote_object.id.as_deref(), None).await?.filter(is_copy)
+            && let Some(old) =
+                copier.remote.open(key, remote_object.id.as_deref(), None).await?.filter(is_copy)
         {
             return Ok(old);
         }

@@ -105,8 +105,9 @@ impl Replica {
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
         } else if !has_versions && (is_new || job.evidence.last_etag().is_some()) {
             let remote_object = self.copier.remote.head(key, None).await?;
-            let was_sent = remote_object
-                .is_some_and(|remote_object| Some(remote_object.head.version.etag.as_str()) == job.evidence.last_etag());
+            let was_sent = remote_object.is_some_and(|remote_object| {
+                Some(remote_object.head.version.etag.as_str()) == job.evidence.last_etag()
+            });
             progress.vanished += u64::from(!was_sent);
         }
         progress.is_outdated = last.is_some() && current.is_some();
@@ -259,7 +260,9 @@ impl Replica {
             {
                 copier.send(key, head).await?
             }
-            Some(head) if matches_live_event || head.verified_key().is_err() => copier.update(key, head).await?,
+            Some(head) if matches_live_event || head.verified_key().is_err() => {
+                copier.update(key, head).await?
+            }
             Some(head) => return self.update_if_outdated(key, head, evidence).await,
         };
         Ok(Some(update))
@@ -283,7 +286,9 @@ impl Replica {
                 self.is_superseded(key, Some(local_object), remote_object, evidence).await?
             }
             // Tags have no timestamp of their own, so use the timestamp of the object's row.
-            Some(Difference::Tags) => evidence.has_new_tags || remote_object.modified_ms <= local_object.stamp.micros / 1000,
+            Some(Difference::Tags) => {
+                evidence.has_new_tags || remote_object.modified_ms <= local_object.stamp.micros / 1000
+            }
             Some(Difference::NotKept(_)) => true,
         };
         if is_outdated { copier.update_copy(key, local_object, &copy).await.map(Some) } else { Ok(None) }

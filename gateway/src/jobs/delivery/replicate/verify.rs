@@ -76,7 +76,11 @@ impl Verifier {
         let mut work = Vec::new();
         for entry in &objects {
             work.push(async move {
-                if is_local { self.verify_object(&entry.key).await } else { self.only_in_replica(entry).await }
+                if is_local {
+                    self.verify_object(&entry.key).await
+                } else {
+                    self.only_in_replica(entry).await
+                }
             });
         }
         let mut verdicts = all(work).await?;
@@ -145,8 +149,10 @@ impl Verifier {
         remote_object: &RemoteHead,
         detail: String,
     ) -> Result<Verdict, DomainError> {
-        let is_older =
-            self.replica.is_superseded(key, Some(local_object), &remote_object.head.version, &Evidence::default()).await?;
+        let is_older = self
+            .replica
+            .is_superseded(key, Some(local_object), &remote_object.head.version, &Evidence::default())
+            .await?;
         Ok(if is_older { Verdict::Different(detail) } else { Verdict::Newer(detail) })
     }
 

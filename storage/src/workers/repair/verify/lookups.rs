@@ -115,7 +115,8 @@ async fn evaluate(
         Claim::Manifest { version, chunk, block: Some(block) } => {
             let is_referenced = has_reference(node, block, version).await?;
             let what = || format!("manifest row {chunk} of version {version}");
-            mismatches.extend((!is_referenced).then(|| ("manifest without reference", what(), Verdict::Problem)));
+            mismatches
+                .extend((!is_referenced).then(|| ("manifest without reference", what(), Verdict::Problem)));
         }
         Claim::Reference(reference) => {
             mismatches.extend(reference_has_block(node, &reference, lost).await?);

@@ -85,7 +85,11 @@ impl Verify {
             tokio::time::sleep(COMPARE_POLL_INTERVAL).await;
         }
         let runs_all_checks = background.verification.is_required();
-        let checked = cursor.partitions.iter().filter(|p| runs_all_checks || lookups::is_primary_verifier(node, **p)).count();
+        let checked = cursor
+            .partitions
+            .iter()
+            .filter(|p| runs_all_checks || lookups::is_primary_verifier(node, **p))
+            .count();
         let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
         report.begin(node.env.now(), cursor.partitions.len() as u64 + 1);

@@ -72,7 +72,9 @@ pub(super) async fn check(
     // versions, and query the replicas again for their blocks.
     let mut suspects = Vec::new();
     for (reference, finding) in references.iter().zip(first_survey) {
-        if finding.is_some_and(is_reportable) && is_version_live(node, &reference.owner, reference.version).await? {
+        if finding.is_some_and(is_reportable)
+            && is_version_live(node, &reference.owner, reference.version).await?
+        {
             suspects.push(*reference);
         }
     }
