@@ -36,6 +36,7 @@ pub mod sample;
 pub mod schema;
 pub mod sealing;
 pub mod service;
+pub mod sha256;
 pub mod slice;
 pub mod stamp;
 pub mod telemetry;

@@ -55,32 +55,6 @@ pub fn sha256_hex(data: &[u8]) -> String {
     HEXLOWER.encode(digest::digest(&SHA256, data).as_ref())
 }
 
-/// The SHA-256 of a payload. Unlike the `sha2` crate, AWS-LC uses vector instructions on processors without SHA extensions.
-pub struct Sha256(digest::Context);
-
-impl Default for Sha256 {
-    fn default() -> Self {
-        Self(digest::Context::new(&SHA256))
-    }
-}
-
-impl Sha256 {
-    pub fn update(&mut self, data: impl AsRef<[u8]>) {
-        self.0.update(data.as_ref());
-    }
-
-    pub fn finalize(self) -> [u8; 32] {
-        let digest = self.0.finish();
-        std::array::from_fn(|at| digest.as_ref()[at])
-    }
-}
-
-impl std::fmt::Debug for Sha256 {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Sha256")
-    }
-}
-
 /// A key that signs for one day, region and service. It keeps the HMAC's initial state, which saves a third of each signature's hashing.
 #[derive(Clone)]
 pub struct SigningKey(Arc<hmac::Key>);

@@ -5,7 +5,7 @@
 
 use super::sigv4::{self, SigningKey};
 use bytes::Bytes;
-use hayloft_proto::http::sigv4::Sha256;
+use hayloft_common::sha256::Sha256;
 
 /// The maximum length of a chunk header or trailer, in bytes.
 const MAX_LINE: usize = 4096;

@@ -395,7 +395,8 @@ fn parse_query_signature(
 
 /// A header's value, if it is given once and is text.
 fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let mut values = headers.get_all(name).iter();
+    // Scanning a request's few headers is cheaper than parsing and hashing `name`.
+    let mut values = headers.iter().filter_map(|(sent, value)| (sent.as_str() == name).then_some(value));
     let value = values.next()?;
     if values.next().is_some() {
         return None;

@@ -1,0 +1,28 @@
+//! SHA-256 for object contents. Unlike the `sha2` crate, AWS-LC uses vector instructions on processors without SHA extensions.
+
+use aws_lc_rs::digest::{self, SHA256};
+
+pub struct Sha256(digest::Context);
+
+impl Default for Sha256 {
+    fn default() -> Self {
+        Self(digest::Context::new(&SHA256))
+    }
+}
+
+impl Sha256 {
+    pub fn update(&mut self, data: impl AsRef<[u8]>) {
+        self.0.update(data.as_ref());
+    }
+
+    pub fn finalize(self) -> [u8; 32] {
+        let digest = self.0.finish();
+        std::array::from_fn(|at| digest.as_ref()[at])
+    }
+}
+
+impl std::fmt::Debug for Sha256 {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Sha256")
+    }
+}
