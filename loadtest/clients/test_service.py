@@ -114,7 +114,10 @@ def test_dev_keeps_its_storage_nodes_until_uploads_have_ended(home: Cluster) -> 
     assert home.start().client().get_object(Bucket=home.s3["bucket"], Key="late")["Body"].read() == BODY
 
 
-@pytest.mark.parametrize(("log_format", "level"), [("text", "info"), ("json", "info"), ("text", "hayloft_gateway=debug")])
+@pytest.mark.parametrize(
+    ("log_format", "level"),
+    [("text", "info"), ("json", "info"), ("text", "hayloft_gateway=debug"), ("text", "error,[request]=info")],
+)
 def test_a_log_line_names_its_request(home: Cluster, capfd: pytest.CaptureFixture[str], log_format: str, level: str) -> None:
     s3, bucket = home.client(retries={"max_attempts": 10}), home.s3["bucket"]
     with managed(home, "gateway", {"HAYLOFT_LOG_FORMAT": log_format, "RUST_LOG": level}):

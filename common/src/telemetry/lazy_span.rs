@@ -3,6 +3,7 @@
 //! Creating, entering and closing a span takes a tenth of a small request's instructions, and most requests log nothing.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Span, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
@@ -15,6 +16,9 @@ tokio::task_local! {
     static DEFERRED: Option<MakeSpan>;
 }
 
+/// Whether the log filter selects lines by their span, as `warn,[request]=info` does.
+pub(super) static FILTER_NEEDS_SPANS: AtomicBool = AtomicBool::new(false);
+
 pub struct LazySpan {
     /// Disabled if its creation is deferred.
     pub span: Span,
@@ -22,9 +26,9 @@ pub struct LazySpan {
 }
 
 impl LazySpan {
-    /// Creates the span at once if traces or debug logs are on, because their spans need it as their parent.
+    /// Creates the span at once if the log filter needs it, or if traces or debug logs are on, whose spans need it as their parent.
     pub fn new(make: impl Fn() -> Span + Send + 'static) -> Self {
-        if LevelFilter::current() > LevelFilter::INFO {
+        if LevelFilter::current() > LevelFilter::INFO || FILTER_NEEDS_SPANS.load(Ordering::Relaxed) {
             Self { span: make(), deferred: None }
         } else {
             Self { span: Span::none(), deferred: Some(Box::new(make)) }

@@ -95,6 +95,7 @@ fn log_filter(log: &LogConfig, rust_log: Option<String>) -> Result<EnvFilter, Te
     let filter = rust_log.filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| log.level.clone());
     EnvFilter::builder()
         .parse(&filter)
+        .inspect(|_| lazy_span::FILTER_NEEDS_SPANS.store(filter.contains('['), Ordering::Relaxed))
         .map_err(|error| TelemetryError::Filter { reason: error.to_string(), filter })
 }
 
