@@ -60,12 +60,12 @@ impl<K: Hash + Eq + Clone, V: Clone> TtlCache<K, V> {
     /// Inserts the result of a read that began at `read_at`, unless the entry is newer.
     pub(crate) fn put(&self, read_at: Duration, key: K, value: V) {
         let mut entries = self.entries.lock();
-        let used = match entries.peek(&key) {
-            Some(existing) if existing.loaded > read_at => return,
-            Some(existing) => existing.used,
-            None => read_at,
-        };
-        entries.put(key, Entry { value, loaded: read_at, used });
+        // Update in place, because `to_refresh` relies on the entries being in order of use.
+        match entries.peek_mut(&key) {
+            Some(existing) if existing.loaded > read_at => {}
+            Some(existing) => (existing.value, existing.loaded) = (value, read_at),
+            None => _ = entries.put(key, Entry { value, loaded: read_at, used: read_at }),
+        }
     }
 
     pub(crate) fn remove(&self, key: &K) {
@@ -116,5 +116,15 @@ mod tests {
         cache.put(s(0), "used", 1);
         assert_eq!(cache.get(s(100), &"used"), Some(1));
         assert_eq!(cache.to_refresh(s(101), s(1), s(60), 10), vec!["used"]);
+    }
+
+    #[test]
+    fn rereading_an_idle_entry_does_not_hide_active_ones_from_refresh() {
+        let s = Duration::from_secs;
+        let cache = TtlCache::new((10, s(300)));
+        cache.put(s(0), "idle", 1);
+        cache.put(s(100), "active", 1);
+        cache.put(s(101), "idle", 2);
+        assert_eq!(cache.to_refresh(s(110), s(5), s(60), 10), ["active"]);
     }
 }
