@@ -169,7 +169,7 @@ impl Observer {
             self.commits.batches.set(commits.batches);
             self.commits.failed.set(commits.failed);
         }
-        self.update_worker_gauges().await;
+        self.update_worker_gauges();
         self.update_recovery_gauges();
         match self.metrics.render() {
             Ok(metrics) => text(StatusCode::OK, metrics),
@@ -178,7 +178,7 @@ impl Observer {
     }
 
     /// Updates the gauges of background work.
-    async fn update_worker_gauges(&self) {
+    fn update_worker_gauges(&self) {
         let shares = self.background.share_stats();
         self.blocks.shares.fragments.set(gauge(shares.fragments));
         self.blocks.shares.fragment_bytes.set(gauge(shares.fragment_bytes));
@@ -192,10 +192,7 @@ impl Observer {
         if let Some(queue) = status(tombstones::NAME).and_then(|status| status.queue) {
             self.tables.gc_queue_length.with_label_values(&["all"]).set(gauge(queue));
         }
-        match resync::errors(&self.background).await {
-            Ok(errors) => self.blocks.resync_errored_blocks.set(gauge(errors.len() as u64)),
-            Err(error) => tracing::debug!(%error, "cannot count the blocks with resync errors"),
-        }
+        self.blocks.resync_errored_blocks.set(gauge(self.background.block_work.resync_error_count() as u64));
     }
 
     fn update_recovery_gauges(&self) {

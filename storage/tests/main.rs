@@ -26,6 +26,7 @@ mod k2v_cluster;
 mod k2v_moves;
 mod k2v_tables;
 mod layout_driver;
+mod long_backlog;
 mod nodes_stay_equal;
 mod reseal;
 mod roles;

@@ -166,6 +166,12 @@ impl ActiveLayout {
         self.live().any(|layout| layout.holds(node, partition))
     }
 
+    /// The partitions that a node holds in any live layout.
+    pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = Partition> {
+        let all = (0..self.current.partitions()).map(|number| Partition(number as u16));
+        all.filter(move |partition| self.holds(node, *partition))
+    }
+
     /// The layouts that writes go to: the old one during a change, and the current one.
     pub fn live(&self) -> impl Iterator<Item = &Layout> {
         self.old.iter().chain([&self.current])

@@ -20,8 +20,8 @@ pub struct Status {
     /// Items and bytes done since the daemon started.
     pub items: u64,
     pub bytes: u64,
-    /// When the present round began, by the daemon's monotonic clock; with `progress` it gives rate and ETA.
-    pub round_started: Option<Duration>,
+    /// The monotonic time and the completed work from which the round's rate is measured.
+    rate_origin: Option<(Duration, u64)>,
     /// Free-form status messages for the operator.
     pub notes: Vec<String>,
     pub errors: u64,
@@ -31,6 +31,23 @@ pub struct Status {
     /// The last error and when, by the daemon's monotonic clock.
     pub last_error: Option<(String, Duration)>,
     pub busy: bool,
+}
+
+impl Status {
+    /// Starts to measure the rate at the first progress that this process sees, so that neither a round's preparation nor the work before a
+    /// restart distorts it.
+    pub(super) fn measure_rate(&mut self, now: Duration) {
+        if let Some((done @ 1.., _)) = self.progress.filter(|(done, total)| done < total) {
+            self.rate_origin.get_or_insert((now, done));
+        }
+    }
+
+    /// The estimated time until the current round ends.
+    pub fn time_left(&self, now: Duration) -> Option<Duration> {
+        let ((done, total), (since, done_before)) = self.progress.zip(self.rate_origin)?;
+        let rate = done.checked_sub(done_before)? as f64 / now.saturating_sub(since).as_secs_f64();
+        Duration::try_from_secs_f64(total.checked_sub(done)? as f64 / rate).ok()
+    }
 }
 
 /// The handle through which a worker updates its status.
@@ -48,16 +65,20 @@ impl Report {
         self.0.lock().busy = is_busy;
     }
 
-    /// Sets the progress of the current round.
+    /// Sets the progress of the current round. A decrease means that a new round has begun.
     pub fn progress(&self, done: u64, total: u64) {
-        self.0.lock().progress = Some((done, total));
+        let mut status = self.0.lock();
+        let previous = status.progress.replace((done, total));
+        if done >= total || previous.is_some_and(|(before, _)| done < before) {
+            status.rate_origin = None;
+        }
     }
 
-    /// Resets the progress for a round that starts at `now`. `total` is the round's total amount of work.
-    pub fn begin(&self, now: Duration, total: u64) {
+    /// Removes the progress of a cancelled round.
+    pub fn clear_unfinished_progress(&self) {
         let mut status = self.0.lock();
-        status.progress = Some((0, total));
-        status.round_started = Some(now);
+        status.progress.take_if(|(done, total)| done < total);
+        status.rate_origin = None;
     }
 
     /// Adds to the items and bytes done.
@@ -161,5 +182,32 @@ impl Workers {
         });
         self.0.lock().insert(name, slot.clone());
         slot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_left_uses_only_the_progress_seen_in_this_round_and_process() {
+        const TIB: u64 = 1 << 40;
+        let report = Report::default();
+        let days_left = |day: u64, done: u64| {
+            let now = Duration::from_hours(24 * day);
+            report.progress(done * TIB, 100 * TIB);
+            report.change(|status| status.measure_rate(now));
+            report.status().time_left(now).map(|left| (left.as_secs_f64() / 86_400.0).round() as u64)
+        };
+        assert_eq!(days_left(0, 40), None, "resumed after a restart");
+        assert_eq!(days_left(1, 40), None, "no progress yet");
+        assert_eq!(days_left(10, 60), Some(20));
+        assert_eq!(days_left(11, 0), None, "started again");
+        assert_eq!(days_left(20, 10), None, "the preparation does not count");
+        assert_eq!(days_left(21, 20), Some(8));
+        report.clear_unfinished_progress();
+        assert_eq!(report.status().progress, None);
+        assert_eq!(days_left(22, 30), None, "cancelled and started again");
+        assert_eq!(days_left(29, 100), None, "finished");
     }
 }

@@ -112,6 +112,7 @@ pub fn run<H: Host, W: Worker<H>>(host: Arc<H>, worker: W) -> impl Future<Output
 /// Updates the status with the result of a step, and turns an error into a pause.
 fn record(slot: &Slot, env: &Env, result: Result<Next, String>, back_off: BackOff) -> Next {
     let errors_in_a_row = slot.report.change(|status| {
+        status.measure_rate(env.now());
         status.busy = result == Ok(Next::Again);
         status.errors_in_a_row = if result.is_ok() { 0 } else { status.errors_in_a_row.saturating_add(1) };
         status.errors_in_a_row

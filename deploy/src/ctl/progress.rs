@@ -266,16 +266,17 @@ impl ProgressDisplay {
             Some(start @ (_, _, done_at_start)) if !is_new_phase && done_at_start <= done => start,
             _ => *self.start.insert((history.epoch, Instant::now(), done)),
         };
-        let mut line = String::new();
-        if self.line.is_terminal && history.phase == LayoutPhase::Introduced {
-            line = bar(done, total) + " ";
-        }
-        line += &one_line(history).unwrap_or_default();
         let blocks = blocks_left(history);
         if is_new_phase || blocks > self.peak_blocks.0 {
             self.peak_blocks = (blocks, Instant::now());
         }
         let (peak, peak_at) = self.peak_blocks;
+        let mut line = String::new();
+        if self.line.is_terminal && history.phase == LayoutPhase::Introduced {
+            // Blocks take far longer than rows.
+            line = if blocks > 0 { bar(peak - blocks, peak) } else { bar(done, total) } + " ";
+        }
+        line += &one_line(history).unwrap_or_default();
         let rows_eta = time_left(done_at_start, done, total, since.elapsed());
         let blocks_eta = time_left(0, peak - blocks, peak, peak_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {

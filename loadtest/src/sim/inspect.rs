@@ -225,7 +225,7 @@ fn incomplete_anywhere(world: &World) -> anyhow::Result<BTreeSet<Partition>> {
     let mut incomplete = BTreeSet::new();
     for node in world.storage_hosts().filter(|host| !world.is_gone(*host)).filter_map(|host| world.node(host))
     {
-        incomplete.extend(incomplete_partitions(&node, &*node.rows.engine.snapshot())?);
+        incomplete.extend(incomplete_partitions(&node, &*node.rows.engine.snapshot(), Duration::MAX)?);
     }
     Ok(incomplete)
 }

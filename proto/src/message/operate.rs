@@ -48,10 +48,7 @@ impl WorkerInfo {
             (false, true) => WorkerState::Busy,
             (false, false) => WorkerState::Idle,
         };
-        let eta_secs = status.progress.zip(status.round_started).and_then(|((done, total), began)| {
-            let spent = now.saturating_sub(began).as_secs();
-            (done > 0 && total > done).then(|| spent * (total - done) / done)
-        });
+        let eta_secs = status.time_left(now).map(|left| left.as_secs());
         Self {
             name: slot.name.into(),
             state,

@@ -51,6 +51,11 @@ impl BlockStore {
         self.order(hash).first().map(|volume| volume.id)
     }
 
+    /// Fails as a put of this block would if all disks are full, read-only or offline.
+    pub async fn check_writable(&self, hash: &Hash) -> Result<(), BlockError> {
+        self.writable(hash).await.map(drop)
+    }
+
     /// As [`BlockStore::put`], on one disk and no other.
     pub async fn put_to(
         &self,

@@ -86,9 +86,7 @@ impl Control {
 
     /// The partitions that the layout assigns to this node, but for which it refuses some or all requests.
     pub fn not_serving(&self) -> Vec<Partition> {
-        let layout = self.cluster.layout();
-        let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
-        all.filter(|p| layout.holds(self.id, *p) && !self.is_member(*p)).collect()
+        self.cluster.layout().held_by(self.id).filter(|p| !self.is_member(*p)).collect()
     }
 
     /// The newest layout version for which this node is fully synced. 0 if there is none, or while a replay is pending.

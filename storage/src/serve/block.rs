@@ -342,9 +342,11 @@ impl Service {
     }
 
     pub(super) async fn read_incomplete(&self, _: Request<ReadIncomplete>) -> HandlerResult {
-        let found = self
-            .node
-            .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
+        /// Half of the callers' deadline, so that scans do not pile up when they retry.
+        const TIME_LIMIT: Duration = Duration::from_secs(5);
+        let found = self.node.blocking(|node| {
+            Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot(), TIME_LIMIT)?)
+        });
         let mut incomplete = found.await?;
         incomplete.extend(self.node.control.not_serving());
         // After a disaster recovery, report all partitions until the node has verified its data, because the resync queue may not list every

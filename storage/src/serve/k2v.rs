@@ -168,9 +168,8 @@ impl Service {
     /// The partitions that this node serves, and those that the layout assigns to it but that it does not serve.
     fn local_partitions(&self) -> (BTreeSet<Partition>, Vec<Partition>) {
         let layout = self.node.control.cluster.layout();
-        let all = (0..1u32 << layout.current.bits).map(|n| Partition(n as u16));
         let (held, refused): (Vec<_>, Vec<_>) =
-            all.filter(|p| layout.holds(self.node.id, *p)).partition(|p| self.node.control.serves(*p));
+            layout.held_by(self.node.id).partition(|p| self.node.control.serves(*p));
         (held.into_iter().collect(), refused)
     }
 

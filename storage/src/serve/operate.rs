@@ -69,8 +69,7 @@ impl Service {
     }
 
     pub(super) async fn list_block_errors(&self, _: Request<ListBlockErrors>) -> HandlerResult {
-        let mut errors = resync::errors(&self.background).await.map_err(worker_error)?;
-        errors.truncate(MAX_BLOCKS);
+        let errors = resync::errors(&self.background, MAX_BLOCKS).await.map_err(worker_error)?;
         reply(&BlockErrors { errors })
     }
 
@@ -112,8 +111,7 @@ impl Service {
     pub(super) async fn retry_blocks(&self, Request { message, .. }: Request<RetryBlocks>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_BLOCKS, "blocks")?;
         let blocks = if message.all {
-            let errors = resync::errors(&self.background).await.map_err(worker_error)?;
-            errors.into_iter().map(|error| error.block).collect()
+            self.background.block_work.resync_errors(usize::MAX).into_iter().map(|(block, _)| block).collect()
         } else {
             message.blocks
         };

@@ -1,9 +1,10 @@
 //! Clusters of [`Machine`]s: forming them, changing their layout, and crashing and restarting their nodes.
 
+use super::traffic::Traffic;
 use super::{FAST_POLL, Machine, TIMEOUT, keys, poll_until, retry, rows, until};
 use crate::blocks_support::without_reserve;
 use hayloft_common::config::Peer;
-use hayloft_common::env::{BackOff, Env};
+use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Phase, Role, ZoneRedundancy, compute};
 use hayloft_common::schema::TableId;
@@ -102,12 +103,13 @@ pub(crate) struct TestCluster {
     pub(crate) machines: Vec<Machine>,
     /// The data disk of each machine.
     pub(crate) disks: Vec<MemoryDisk>,
+    pub(crate) traffic: Traffic,
 }
 
 impl TestCluster {
     async fn boot(count: usize, settings: Settings, max_backoff: Duration) -> Self {
         let disks = (0..count).map(|i| MemoryDisk::new(format!("disk{i}"))).collect();
-        let mut cluster = Self { machines: Vec::new(), disks };
+        let mut cluster = Self { machines: Vec::new(), disks, traffic: Traffic::default() };
         for i in 0..count {
             let mut machine = Machine::in_memory([&cluster.disks[i]]);
             machine.settings = settings.clone();
@@ -146,7 +148,7 @@ impl TestCluster {
         machine.bootstrap = bootstrap;
         // An aborted listener holds its port until the runtime drops the task.
         until("the address is free", || std::net::TcpListener::bind(&machine.address).is_ok()).await;
-        machine.address = machine.boot(Env::real()).await.rpc_addr().into();
+        machine.address = machine.boot(self.traffic.env()).await.rpc_addr().into();
     }
 
     /// Cuts a node's power. All unsynced metadata is lost.

@@ -4,6 +4,7 @@ mod cluster;
 mod engine;
 mod machine;
 mod sample_rows;
+mod traffic;
 mod workload;
 
 pub(crate) use {cluster::*, engine::*, machine::*, sample_rows::*};

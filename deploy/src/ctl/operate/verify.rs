@@ -313,7 +313,7 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
     } else {
         ""
     };
-    format!("OK: no problems found on {nodes} nodes.{pending}\n")
+    format!("OK: no problems found on {nodes} node{}.{pending}\n", if nodes == 1 { "" } else { "s" })
 }
 
 fn findings_table(responses: &PerNode<Verification>) -> String {

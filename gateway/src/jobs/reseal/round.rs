@@ -175,10 +175,7 @@ impl Round<'_> {
                 due.push(row);
             }
         }
-        // Write the rows back first: the conversion reads by quorum, and could miss a row that only this node holds.
-        if !due.is_empty() {
-            objects.reseal(read_at, versions).await?;
-        }
+        let mut unwritten = Some(versions);
         while !due.is_empty() {
             let concurrency = (self.throttle.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
             let mut batch: Vec<ObjectRow> = Vec::new();
@@ -187,6 +184,13 @@ impl Round<'_> {
                     Ok(()) => batch.push(row),
                     Err((full, reason)) => drop(self.findings.unscanned.insert(full, reason)),
                 }
+            }
+            if batch.is_empty() {
+                continue;
+            }
+            // Write the rows back first: the conversion reads by quorum, and could miss a row that only this node holds.
+            if let Some(versions) = unwritten.take() {
+                objects.reseal(read_at, versions).await?;
             }
             let calls: Vec<_> = batch
                 .iter()

@@ -59,7 +59,7 @@ impl Worker<Background> for Rebalance {
             let total = index_entry_count(node);
             let init = |round: &mut Round| (round.all, round.disks, round.faults) = (total, disk_weights, 0);
             round = background.block_work.begin_round(node, NAME, now, init).await?;
-            report.begin(node.env.now(), total);
+            report.progress(0, total);
         }
         let page = read_page(node, round.cursor.clone()).await?;
         let mut failed = 0;
@@ -77,7 +77,7 @@ impl Worker<Background> for Rebalance {
             }
         }
         drop(moves);
-        let faults = round.faults + failed;
+        let (faults, is_last) = (round.faults + failed, page.next.is_none());
         let record_step = |round: &mut Round| {
             (round.done, round.faults) = (round.done + page.examined, faults);
             if let Some(next) = page.next {
@@ -91,7 +91,8 @@ impl Worker<Background> for Rebalance {
         };
         background.block_work.advance_round(node, NAME, round.number, record_step).await?;
         let done = round.done + page.examined;
-        report.progress(done, round.all.max(done));
+        // `round.all` is an estimate.
+        report.progress(done, if is_last { done } else { round.all.max(done) });
         Ok(Next::Again)
     }
 }

@@ -35,6 +35,8 @@ const SCANNED_KEY: &[u8] = b"trim:scanned";
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// Added to the pause for each entry left in the queue, so that a long queue is not reread constantly while a node is down.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
+/// Added for each copy that another node could not confirm. Asking again then averages at most 17 kB/s per node, however long the queue is.
+const PAUSE_PER_REFUSAL: Duration = Duration::from_millis(2);
 /// The block bytes per batch. Limited because the other nodes read their shares from disk to confirm them.
 const BATCH_BYTES: u64 = 32 << 20;
 /// Copies trimmed concurrently, so that one sync covers many.
@@ -61,6 +63,7 @@ struct Pass {
     blocks: u64,
     bytes: u64,
     waits_for: BTreeSet<NodeId>,
+    refusals: u32,
 }
 
 impl Trim {
@@ -105,9 +108,10 @@ impl Worker<Background> for Trim {
         if !is_finished {
             return Ok(Next::Again);
         }
-        let remaining = std::mem::take(pass).blocks;
+        let Pass { blocks: remaining, refusals, .. } = std::mem::take(pass);
         report.queue(remaining);
-        let pause = background.settings.block_grace.clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1);
+        let pause = background.settings.block_grace.clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1)
+            + PAUSE_PER_REFUSAL * refusals;
         Ok(Next::After(pause + PAUSE_PER_ENTRY * u32::try_from(remaining).unwrap_or(u32::MAX)))
     }
 }
@@ -253,6 +257,7 @@ impl Pass {
                 if responses.get(position) != Some(&true) {
                     refusals[index] += 1;
                     self.waits_for.insert(peer);
+                    self.refusals = self.refusals.saturating_add(1);
                 }
             }
         }

@@ -39,6 +39,11 @@ const RETRY: Duration = Duration::from_secs(2);
 const BLOCK_PARTITIONS: usize = 4;
 /// The delay before missing blocks are checked again: the lower bound applies to few blocks, the upper to many.
 const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// During a long sync, the delay grows to this much for each reference of the node, which limits the checks to a few percent of a core.
+const RECHECK_DELAY_PER_REFERENCE: Duration = Duration::from_millis(1);
+/// The number of a page's missing blocks that replicas are asked about first. If one of them can be fetched, the partition must wait in any case,
+/// so the other hashes are not sent.
+const LOST_SAMPLE: usize = 8;
 /// How long resync may try to fetch a block before all replicas are queried to determine whether it is lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
@@ -92,6 +97,8 @@ struct BlockProgress {
     from: Option<Vec<u8>>,
     missing: u64,
     lost: u64,
+    /// The references that this pass has read.
+    visited: usize,
     /// The blocks that the previous pass found missing.
     previously_missing: u64,
     recheck_at: Duration,
@@ -142,9 +149,6 @@ impl Worker<Background> for LayoutSync {
         let (waiting, tasks): (Vec<Task>, Vec<Task>) = plan(&layout, &holdings, node.id)
             .into_iter()
             .partition(|task| !node.control.is_member(task.partition));
-        if state.pulled.is_empty() {
-            report.begin(node.env.now(), tasks.len() as u64);
-        }
         let busy_with_rows = pull_next_batch(background, &layout, &tasks, &mut state, report).await;
         let busy_with_blocks = find_blocks(background, &layout, &tasks, &mut state).await?;
 
@@ -231,16 +235,19 @@ async fn find_blocks(
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
     let now = node.env.now();
-    let ready: Vec<Partition> = tasks
+    let mut ready: Vec<Partition> = tasks
         .iter()
         .filter(|task| state.is_pulled(task))
         .map(|task| task.partition)
         .filter(|p| state.blocks.get(p).is_none_or(|blocks| !blocks.done && blocks.recheck_at <= now))
-        .take(BLOCK_PARTITIONS)
         .collect();
+    // The longest overdue come first, so that none starves when a check of all takes longer than the delay.
+    ready.sort_by_key(|partition| state.blocks.get(partition).map(|blocks| blocks.recheck_at));
+    ready.truncate(BLOCK_PARTITIONS);
+    let unfinished = tasks.len().saturating_sub(state.blocks.values().filter(|blocks| blocks.done).count());
     for partition in &ready {
         let mut blocks = state.blocks.get(partition).cloned().unwrap_or_default();
-        check_page(background, layout, *partition, &mut blocks).await?;
+        check_page(background, layout, *partition, unfinished, &mut blocks).await?;
         state.blocks.insert(*partition, blocks);
     }
     Ok(!ready.is_empty())
@@ -251,6 +258,7 @@ async fn check_page(
     background: &Arc<Background>,
     layout: &ActiveLayout,
     partition: Partition,
+    unfinished_partitions: usize,
     blocks: &mut BlockProgress,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
@@ -266,7 +274,11 @@ async fn check_page(
             .await?;
     let mut missing = page.missing;
     if now.saturating_sub(since) >= LOST_AFTER {
-        let lost = missing_blocks::lost(node, layout, partition, &missing).await;
+        let (sample, others) = missing.split_at(missing.len().min(LOST_SAMPLE));
+        let mut lost = missing_blocks::lost(node, layout, partition, sample).await;
+        if lost.len() == sample.len() {
+            lost.extend(missing_blocks::lost(node, layout, partition, others).await);
+        }
         blocks.lost += lost.len() as u64;
         missing.retain(|block| !lost.contains(block));
     }
@@ -275,14 +287,14 @@ async fn check_page(
         background.workers.wake(BLOCK_RESYNC);
     }
     blocks.missing += missing.len() as u64;
+    blocks.visited += page.visited;
     blocks.from = page.next;
     if blocks.from.is_none() {
         blocks.previously_missing = std::mem::take(&mut blocks.missing);
         blocks.done = blocks.previously_missing == 0;
-        let (min_delay, max_delay) = RECHECK_DELAY_BOUNDS;
-        let wait =
-            Duration::from_millis(blocks.previously_missing.saturating_mul(10)).clamp(min_delay, max_delay);
-        blocks.recheck_at = node.env.now() + wait;
+        let references = std::mem::take(&mut blocks.visited) * unfinished_partitions;
+        blocks.recheck_at =
+            node.env.now() + recheck_delay(blocks.previously_missing, references, now.saturating_sub(since));
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
             tracing::error!(partition = partition.0, lost, "blocks are lost: no replica has a readable copy");
@@ -291,6 +303,15 @@ async fn check_page(
         }
     }
     Ok(())
+}
+
+/// The delay before a partition with `missing` blocks is checked again. `references` is the size of all unfinished partitions. A large node waits
+/// longer, but by at most a twentieth of the `elapsed` time, because the delay postpones the end of the sync.
+fn recheck_delay(missing: u64, references: usize, elapsed: Duration) -> Duration {
+    let (min_delay, max_delay) = RECHECK_DELAY_BOUNDS;
+    let fetch_time = Duration::from_millis(missing.saturating_mul(10)).clamp(min_delay, max_delay);
+    let throttle = RECHECK_DELAY_PER_REFERENCE * u32::try_from(references).unwrap_or(u32::MAX);
+    fetch_time.max(throttle.min(elapsed / 20))
 }
 
 #[cfg(test)]
@@ -387,5 +408,17 @@ mod tests {
         state.pause(node(1), None, now);
         assert!(!state.can_retry(node(1), Partition(1), now));
         assert!(state.can_retry(node(1), Partition(1), now + RETRY));
+    }
+
+    #[test]
+    fn a_long_sync_of_a_large_node_is_rechecked_about_hourly() {
+        let (month, mut elapsed, mut checks) = (Duration::from_hours(720), Duration::ZERO, 0);
+        while elapsed < month {
+            let delay = recheck_delay(15_000, 4_000_000, elapsed);
+            assert!(delay <= RECHECK_DELAY_BOUNDS.1.max(elapsed / 20));
+            (elapsed, checks) = (elapsed + delay, checks + 1);
+        }
+        assert!((600..800).contains(&checks), "{checks}");
+        assert_eq!(recheck_delay(1, 1000, month), RECHECK_DELAY_BOUNDS.0);
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
-use crate::tables::queue::Kind;
+use crate::tables::queue::{self, Kind};
 use crate::tables::{Overlay, Tables, TablesError, try_scan};
 use crate::workers::Background;
 use crate::workers::state::resync_progress::is_indexed;
@@ -48,7 +48,7 @@ pub fn to_fetch(
     if stuck.is_empty() && layout.live().all(|layout| layout.shares.is_empty()) {
         return Ok(remaining);
     }
-    for (block, failure) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
+    for (block, failure) in work.resync_errors(MAX_EXAMINED) {
         if failure.lost {
             stuck.remove(&block);
         } else if failure.errors >= STUCK_AFTER
@@ -66,17 +66,26 @@ pub fn to_fetch(
     Ok(Some(ToFetch { blocks: blocks.max(stuck), secs, stuck: Some(stuck) }))
 }
 
-/// The partitions in which the node lacks a queued block. Blocks its thread.
-pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Partition>, TablesError> {
+/// The node's partitions in which it may lack a queued block. After `time_limit`, every further partition with a
+/// queued block is included. Blocks its thread.
+pub fn incomplete_partitions(
+    node: &Node,
+    view: &dyn View,
+    time_limit: Duration,
+) -> Result<BTreeSet<Partition>, TablesError> {
     let layout = node.control.cluster.layout();
-    let mut incomplete = BTreeSet::new();
+    let (mut incomplete, deadline) = (BTreeSet::new(), node.env.now().saturating_add(time_limit));
     try_scan(view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |key, _| {
-        let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Ok(Step::Next) };
-        let partition = layout.partition_of(&placement_hash_of_block(&block));
-        if !incomplete.contains(&partition) && missing_reason(node, &layout, view, &block)?.is_some() {
-            incomplete.insert(partition);
+        let Some((partition, block)) = queue::partition_of(key).zip(key.last_chunk::<32>()) else {
+            return Ok(Step::Next);
+        };
+        if layout.holds(node.id, Partition(partition)) {
+            if node.env.now() < deadline && missing_reason(node, &layout, view, &Hash(*block))?.is_none() {
+                return Ok(Step::Next);
+            }
+            incomplete.insert(Partition(partition));
         }
-        Ok(Step::Next)
+        Ok(Kind::CheckBlock.in_partition(partition).to.map_or(Step::Stop, Step::Seek))
     })?;
     Ok(incomplete)
 }

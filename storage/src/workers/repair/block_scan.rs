@@ -21,7 +21,6 @@ use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
-use hayloft_common::layout::Partition;
 use hayloft_common::schema::{TableId, placement_hash_of_block};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -105,7 +104,7 @@ impl Worker<Background> for BlockScan {
             };
             round = background.block_work.begin_round(node, NAME, now, init).await?;
             *self.reopened.lock() = node.blocks.store.reopened();
-            report.begin(node.env.now(), total);
+            report.progress(0, total);
             tracing::info!("block scan started: comparing the index with references and disks");
         }
         self.advance(background, &round, report).await
@@ -137,14 +136,19 @@ impl BlockScan {
     }
 
     /// The digest of references against the block index, computed on first use. Only blocks in its unmatched hash groups need a lookup.
-    async fn digest(&self, node: &Arc<Node>, round: &Round) -> Result<Arc<Digest>, WorkerError> {
+    async fn digest(
+        &self,
+        node: &Arc<Node>,
+        round: &Round,
+        report: &Report,
+    ) -> Result<Arc<Digest>, WorkerError> {
         let layout = node.control.cluster.layout();
         let current = (round.number, layout.epoch);
         if let Some((_, digest)) = self.digest.lock().clone().filter(|(valid_for, _)| *valid_for == current) {
             return Ok(digest);
         }
-        let partitions = (0..layout.current.partitions()).map(|number| Partition(number as u16));
-        let held: Vec<_> = partitions.filter(|partition| layout.holds(node.id, *partition)).collect();
+        report.notes(vec!["scanning the metadata".into()]);
+        let held: Vec<_> = layout.held_by(node.id).collect();
         let digest = Arc::new(copy_digest::compute(node, &held, is_on_disk).await?);
         *self.digest.lock() = Some((current, digest.clone()));
         Ok(digest)
@@ -161,9 +165,12 @@ impl BlockScan {
             round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, position)| (*pass, position));
         let (cursor, examined, found) = match pass {
             REFERENCES => {
-                self.references(background, self.digest(node, round).await?, position.to_vec()).await?
+                self.references(background, self.digest(node, round, report).await?, position.to_vec())
+                    .await?
             }
-            INDEX => self.index(background, self.digest(node, round).await?, position.to_vec()).await?,
+            INDEX => {
+                self.index(background, self.digest(node, round, report).await?, position.to_vec()).await?
+            }
             _ => self.files(node, position, report).await?,
         };
         let now = node.env.wall_millis();

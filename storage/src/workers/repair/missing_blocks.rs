@@ -25,6 +25,8 @@ const MAX_QUERY_BLOCKS: usize = 4096;
 pub struct Missing {
     /// Sorted and deduplicated.
     pub missing: Vec<Hash>,
+    /// The number of references read.
+    pub visited: usize,
     /// The stored key to continue from; `None` at the end of the partition.
     pub next: Option<Vec<u8>>,
 }
@@ -56,7 +58,7 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
             missing.push(block);
         }
     }
-    Ok(Missing { missing, next })
+    Ok(Missing { missing, visited, next })
 }
 
 /// Returns those of `blocks` that cannot be rebuilt from the shares of this node and the other replicas.

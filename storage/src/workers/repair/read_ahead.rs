@@ -36,6 +36,8 @@ const THROTTLED_BATCH_BYTES: u64 = 4 << 20;
 const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
 /// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
 const SEEK_COST_BYTES: u64 = 3 << 20;
+/// A reported block counts as at least this many bytes, for sending its hash and looking it up on both nodes.
+const MIN_BLOCK_COST_BYTES: u64 = 64 << 10;
 /// The bytes that may be read from a disk without finding a missing block.
 const BYTE_BUDGET: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
 /// A source that takes longer for a batch is abandoned.
@@ -119,6 +121,7 @@ impl Source {
         let (reply, _) =
             node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), BATCH_TIMEOUT).await?;
         let ReadAheadReply { mut blocks, bytes, next } = reply;
+        let bytes = bytes.max(blocks.len() as u64 * MIN_BLOCK_COST_BYTES);
         blocks.retain(|block| preferred_source(node, block) == Some(self.node));
         let tasks = fetch_tasks(node, blocks).await?;
         self.next = next.and_then(|next| self.update_budget(from, next, bytes, tasks.len()));

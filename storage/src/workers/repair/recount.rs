@@ -88,7 +88,7 @@ impl Worker<Background> for Recount {
         let layout = node.control.cluster.layout();
         let total = layout.current.partitions();
         if background.sync.take_recount_request() && !layout.is_empty() {
-            report.begin(node.env.now(), total as u64);
+            report.progress(0, total as u64);
             report.notes(Vec::new());
             *self.next.lock() = Some((0, 0));
         }

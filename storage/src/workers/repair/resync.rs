@@ -57,6 +57,8 @@ pub const NAME: &str = BLOCK_RESYNC;
 /// The longest and the shortest pause between passes over the queue. The shortest applies even after a wake-up.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
+/// After a page of the queue in which nothing was finished, the worker pauses this many times as long as the page took.
+const STALLED_FACTOR: u32 = 4;
 /// Blocks released concurrently, so that one sync covers many.
 const PARALLEL_RELEASES: usize = 256;
 /// The most entries remembered as waiting for their grace period.
@@ -107,15 +109,19 @@ impl Worker<Background> for Resync {
         if node.rows.plane().is_err() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
+        let began = node.env.now();
         let mut page = self.read_page(background).await?;
         former_members::defer_needed_releases(node, &mut page.tasks).await;
+        let first_missing =
+            page.tasks.iter().find(|task| matches!(task.action, Action::Fetch(_))).map(|task| task.block);
         // At the machine's space limit, leave missing blocks queued, because they could not be stored after the download.
         let has_space = !node.blocks.store.space_limit().is_reached();
         page.tasks.retain(|task| has_space || !matches!(task.action, Action::Fetch(_)));
         self.repair_queue(background, &page).await?;
         let (next, ended) = self.record_progress(&page, report);
-        let reads_ahead = has_space && self.reads_ahead(node, &page);
-        self.run_tasks(background, page.tasks, reads_ahead, report).await?;
+        let is_writable = first_missing.is_none_or(|block| node.blocks.store.preferred(&block).is_some());
+        let reads_ahead = has_space && is_writable && self.reads_ahead(node, &page);
+        let finished = self.run_tasks(background, page.tasks, reads_ahead, report).await?;
         if reads_ahead {
             self.fetch_in_order(background, report).await?;
             return Ok(Next::Again);
@@ -124,6 +130,10 @@ impl Worker<Background> for Resync {
             self.0.lock().has_read_ahead = false;
             self.free_strays(background, report).await;
             tokio::time::sleep(MIN_PAUSE).await;
+        } else if finished == 0 {
+            // Backoffs and grace periods are remembered for only part of a long queue, so a full or isolated node would never pause.
+            tokio::time::sleep((node.env.now().saturating_sub(began) * STALLED_FACTOR).min(IDLE_INTERVAL))
+                .await;
         }
         Ok(next)
     }
@@ -232,14 +242,14 @@ impl Resync {
         Ok(())
     }
 
-    /// Runs the tasks and dequeues the finished ones. With `at_risk_only`, blocks that all other replicas have stay queued.
+    /// Runs the tasks, dequeues the finished ones and counts them. With `at_risk_only`, blocks that all other replicas have stay queued.
     async fn run_tasks(
         &self,
         background: &Arc<Background>,
         tasks: Vec<Task>,
         at_risk_only: bool,
         report: &Report,
-    ) -> Result<(), WorkerError> {
+    ) -> Result<usize, WorkerError> {
         let node = &background.node;
         let (mut fetches, mut others) = (Vec::new(), Vec::new());
         for task in tasks {
@@ -259,7 +269,8 @@ impl Resync {
             self.check_and_release(background, others, report)
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
-        dequeue_finished(node, &finished).await
+        dequeue_finished(node, &finished).await?;
+        Ok(finished.len())
     }
 
     /// Splits `tasks` into those whose lost block was found on a former replica, and the rest.
@@ -342,6 +353,10 @@ impl Resync {
             let slot = window.acquire(units).await?;
             if background.node.blocks.store.space_limit().is_reached() {
                 return None;
+            }
+            // Do not download what cannot be stored.
+            if let Err(error) = background.node.blocks.store.check_writable(&task.block).await {
+                return record_outcome(background, report, task, Err(error.into()));
             }
             self.wait_for_bandwidth(background).await;
             let transfer = self.fetch(background, task.block, None, Some((slot, memory)), report);
@@ -528,10 +543,10 @@ fn report_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
     });
 }
 
-/// The blocks whose last attempt failed.
-pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>, WorkerError> {
+/// The first `limit` blocks whose last attempt failed.
+pub async fn errors(background: &Arc<Background>, limit: usize) -> Result<Vec<BlockErrorInfo>, WorkerError> {
     let node = &background.node;
-    let (resync_errors, now) = (background.block_work.resync_errors(), node.env.now());
+    let (resync_errors, now) = (background.block_work.resync_errors(limit), node.env.now());
     let tables = node.rows.plane()?.tables;
     read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();

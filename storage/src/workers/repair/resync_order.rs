@@ -30,7 +30,8 @@ pub(super) struct Ranked {
 
 /// Sorts fetches by redundancy (surviving half-blocks), lowest first. With `at_risk_only`, omits blocks of which every other replica has a full copy.
 pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> Ranked {
-    if tasks.len() < 2 {
+    // A single fetch finds out by itself whether its block is lost, but it is not attempted without a writable disk.
+    if tasks.len() < 2 && tasks.iter().all(|task| node.blocks.store.preferred(&task.block).is_some()) {
         return Ranked { tasks, lost: Vec::new() };
     }
     let mut by_holder: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();

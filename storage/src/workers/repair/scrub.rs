@@ -163,12 +163,12 @@ impl Worker<Background> for Scrub {
         if round.began_ms.is_none() {
             let due = round.last.is_none_or(|(began, _)| is_next_due(began, now, interval));
             if !due && !round.is_due(now) {
+                report.clear_unfinished_progress();
                 return Ok(Next::After(IDLE_INTERVAL));
             }
             let all = bytes_on_disks(node).await?;
             let init = |round: &mut Round| (round.all, round.faults) = (all, 0);
             round = background.block_work.begin_round(node, NAME, now, init).await?;
-            report.begin(node.env.now(), all);
         }
         if round.done > round.all {
             // Data was added since the round began.
@@ -242,7 +242,11 @@ impl Scrub {
                 open.map(|disk| (disk.disk, cursor.disks.get(&disk.disk).copied().unwrap_or_default()));
             positions.filter(|(_, position)| !position.done).min_by_key(|(_, position)| position.bytes)
         };
-        let Some((disk, position)) = next else { return self.finish(background, round).await };
+        let Some((disk, position)) = next else {
+            // `round.all` includes freed space, which is not read.
+            report.progress(round.done, round.done);
+            return self.finish(background, round).await;
+        };
         let read = read_blocking(node, move |node| read_next(node, disk, position));
         let Ok(read) = tokio::time::timeout(STEP_TIMEOUT, read).await else {
             self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);

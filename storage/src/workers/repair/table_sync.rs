@@ -238,9 +238,8 @@ fn partners(layout: &ActiveLayout, own: NodeId, is_sparse: bool) -> Vec<NodeId> 
 
 /// Starts a round over the partitions that both this node and `peer` hold.
 fn begin(node: &Node, layout: &ActiveLayout, peer: NodeId) -> Round {
-    let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
     let partitions: VecDeque<Partition> =
-        all.filter(|p| layout.holds(peer, *p) && node.control.is_member(*p)).collect();
+        layout.held_by(peer).filter(|p| node.control.is_member(*p)).collect();
     let all = partitions.len();
     Round { epoch: layout.epoch, all, partitions, differing: VecDeque::new(), failed: false }
 }

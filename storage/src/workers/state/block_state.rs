@@ -13,7 +13,6 @@ use crate::workers::state::resync_progress::FetchRate;
 use hayloft_common::codec;
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
-use hayloft_common::map::HashMap;
 use hayloft_proto::message::block::ShareStats;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +29,7 @@ const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Dura
 #[derive(Default)]
 pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
-    resync_errors: Mutex<HashMap<Hash, ResyncError>>,
+    resync_errors: Mutex<BTreeMap<Hash, ResyncError>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: FetchRate,
     /// The backlog after the last pass over the trim queue. Only the trim fields are set.
@@ -151,9 +150,18 @@ impl BlockWork {
         self.resync_errors.lock().get(block).map(|failure| failure.next_try)
     }
 
-    /// The blocks whose last attempt failed, in order.
-    pub fn resync_errors(&self) -> BTreeMap<Hash, ResyncError> {
-        self.resync_errors.lock().iter().map(|(block, failure)| (*block, failure.clone())).collect()
+    /// The first `limit` blocks whose last attempt failed.
+    pub fn resync_errors(&self, limit: usize) -> Vec<(Hash, ResyncError)> {
+        self.resync_errors
+            .lock()
+            .iter()
+            .take(limit)
+            .map(|(block, failure)| (*block, failure.clone()))
+            .collect()
+    }
+
+    pub fn resync_error_count(&self) -> usize {
+        self.resync_errors.lock().len()
     }
 
     /// The blocks of which no other node had an intact copy at the last attempt.

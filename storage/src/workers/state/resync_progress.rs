@@ -2,7 +2,7 @@
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::tables::TablesError;
-use crate::tables::queue::Kind;
+use crate::tables::queue::{self, Kind};
 use hayloft_common::hash::Hash;
 use hayloft_proto::message::membership::ToFetch;
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use std::time::Duration;
 const SAMPLE: u64 = 10_000;
 /// The maximum number of queue entries counted. A longer count could exceed the three-second timeout of a status request, and the node would appear
 /// down.
-const MAX_COUNTED: u64 = 300_000;
+const MAX_COUNTED: u64 = 100_000;
 /// The rate covers the current time slot and the previous one.
 const SLOT_SECONDS: u64 = 30;
 
@@ -59,13 +59,21 @@ impl FetchRate {
         is_missing: impl Fn(&Hash) -> Result<bool, TablesError>,
     ) -> Result<Option<ToFetch>, TablesError> {
         let (mut queued, mut sample) = (0, Vec::new());
+        let (mut partitions, mut counted_partitions, mut last) = (0, 1, None);
         view.scan(Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, &mut |key, _| {
+            let Some(partition) = queue::partition_of(key) else { return Step::Next };
+            partitions += u64::from(last.replace(partition) != Some(partition));
+            if queued == MAX_COUNTED {
+                return Kind::CheckBlock.in_partition(partition).to.map_or(Step::Stop, Step::Seek);
+            }
             if queued < SAMPLE {
                 sample.extend(key.last_chunk::<32>().copied().map(Hash));
             }
-            queued += 1;
-            if queued < MAX_COUNTED { Step::Next } else { Step::Stop }
+            (queued, counted_partitions) = (queued + 1, partitions);
+            Step::Next
         })?;
+        // Assume that the uncounted partitions have as many entries as the counted ones.
+        let queued = queued * partitions / counted_partitions;
         let mut missing = 0;
         for block in &sample {
             missing += u64::from(is_missing(block)?);
@@ -85,7 +93,7 @@ mod tests {
     use super::*;
     use crate::meta::Engine as _;
     use crate::meta::memory::MemoryDisk;
-    use crate::tables::queue::{self, Work};
+    use crate::tables::queue::Work;
 
     #[test]
     fn missing_blocks_are_counted_and_timed_at_the_recent_rate() {
@@ -111,5 +119,14 @@ mod tests {
             fetched.record(Duration::from_secs(second));
         }
         assert_eq!(estimate_remaining(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));
+    }
+
+    #[test]
+    fn a_queue_that_is_too_long_to_count_is_extrapolated() {
+        let engine = MemoryDisk::new().open().unwrap();
+        let entry = |n: u32| (3 * (n / 2500) as u16, Work::CheckBlock { block: Hash::of(&n.to_le_bytes()) });
+        engine.commit(queue::entries((0..125_000).map(entry), 1), true).unwrap();
+        let estimate = FetchRate::default().estimate_remaining(&engine, Duration::ZERO, |_| Ok(true));
+        assert_eq!(estimate.unwrap().unwrap().blocks, 125_000);
     }
 }

@@ -28,8 +28,8 @@ use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
 
 /// How long to wait for puts that hold the same lock. New puts are blocked during the wait.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a disk to store a block. The write may still complete later: see [`PutGuard`].
-const PUT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for a disk operation under a block's lock. A write may still complete later: see [`PutGuard`].
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of discarded whole copies tracked so that resync restores them whole. For further blocks, it restores only this node's share.
 const MAX_LOST_WHOLE: usize = 100_000;
@@ -54,10 +54,10 @@ pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
     Ok(node.rows.plane()?.commit.barrier().await?)
 }
 
-async fn with_timeout<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
-    match tokio::time::timeout(PUT_TIMEOUT, put).await {
+async fn with_timeout<T>(operation: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
+    match tokio::time::timeout(DISK_TIMEOUT, operation).await {
         Ok(done) => Ok(done?),
-        Err(_) => Err(WorkerError::Other("timed out writing the block to disk".into())),
+        Err(_) => Err(WorkerError::Other("timed out waiting for the block's disk".into())),
     }
 }
 
@@ -235,7 +235,7 @@ pub(crate) async fn relocate(
     }
     let envelope = match node.blocks.store.get(&block, from).await {
         Err(error) if error.is_lost_copy() => {
-            if !node.blocks.store.is_still_readable(from).await? {
+            if !with_timeout(node.blocks.store.is_still_readable(from)).await? {
                 return Err(error.into());
             }
             discard_locked(background, block, from, &error).await?;
@@ -284,7 +284,7 @@ pub(crate) async fn discard_copy(
         _ => return Ok(false),
     }
     // A block whose disk was just unmounted is not lost either.
-    if !node.blocks.store.is_still_readable(location).await? {
+    if !with_timeout(node.blocks.store.is_still_readable(location)).await? {
         return Ok(false);
     }
     discard_locked(background, block, location, cause).await?;

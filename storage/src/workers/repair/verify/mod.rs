@@ -23,7 +23,6 @@ use crate::workers::state::findings::{
 };
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use digests::Digests;
-use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -52,9 +51,7 @@ pub fn start(background: &Arc<Background>) {
 
 fn begin(background: &Arc<Background>, scope: Scope) {
     let node = &background.node;
-    let layout = node.control.cluster.layout();
-    let all = 0..(1u32 << layout.current.bits);
-    let partitions = all.map(|p| Partition(p as u16)).filter(|p| layout.holds(node.id, *p)).collect();
+    let partitions = node.control.cluster.layout().held_by(node.id).collect();
     // A write needs only a quorum, so a healthy replica can lack rows until its next anti-entropy round.
     table_sync::compare_now(background);
     background.verification.begin(partitions, node.control.synced() > 0, scope);
@@ -76,6 +73,7 @@ impl Verify {
         if let Some((_, digests)) = self.0.lock().clone().filter(|(round, _)| *round == cursor.round) {
             return Ok(digests);
         }
+        report.progress(0, cursor.partitions.len() as u64 + 1);
         // Wait for anti-entropy first, because digests read a single replica instead of a quorum.
         let (node, deadline) = (&background.node, background.node.env.now() + COMPARE_TIMEOUT);
         while !cursor.partitions.is_empty()
@@ -92,7 +90,6 @@ impl Verify {
             .count();
         let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
-        report.begin(node.env.now(), cursor.partitions.len() as u64 + 1);
         Ok(digests)
     }
 }
