@@ -114,7 +114,7 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
             let (roster, recovery) = with_recovery_key(options, known.as_ref(), &gateway.info, &mut outcome)?;
             make_parent(&mut files, &gateway.paths, &key_file)?;
             install::make_key(&mut files, Kind::Gateway, &key_file, &mut key)?;
-            files.keep();
+            files.keep_on_failure();
             let id = key.as_ref().context("the gateway has no key")?.id();
             let roster = add_nodes(roster, &nodes, &recovery.root_key(), &mut outcome)?;
             let roster = add_gateway(options, &gateway, roster, id, &recovery.root_key(), &mut outcome)?;
@@ -240,7 +240,7 @@ fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::
         make_parent(files, paths, &roster_file)?;
         let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
         files.write(&roster_file, &saved.encode(), Access::State(Kind::Gateway))?;
-        files.keep();
+        files.keep_on_failure();
     }
     let mut lines = Vec::new();
     lines.extend(

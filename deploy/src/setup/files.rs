@@ -1,6 +1,6 @@
 //! Writes the files of the setup commands atomically and durably, with the ownership that the daemons need.
 //!
-//! A lock allows only one setup command at a time. If a command fails before calling [`Files::keep`], the files that it created are
+//! A lock allows only one setup command at a time. If a command fails before calling [`Files::keep_on_failure`], the files that it created are
 //! removed, so that a rejected join leaves nothing behind.
 
 use super::paths::{Kind, Paths};
@@ -117,7 +117,7 @@ impl Files {
 
     /// Recursively gives a daemon ownership of a directory's contents, because its user ID differs between installations. Symbolic links are skipped,
     /// so that an untrusted disk cannot give the daemon files outside the directory.
-    pub(super) fn own_contents(&self, dir: &Path, kind: Kind) -> Result<(), FileError> {
+    pub(super) fn chown_recursive(&self, dir: &Path, kind: Kind) -> Result<(), FileError> {
         let Some(&User { uid, gid, .. }) = self.users.of(kind) else { return Ok(()) };
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let path = entry.map_err(failed("list", dir))?.path();
@@ -126,7 +126,7 @@ impl Files {
                 continue;
             }
             if found.is_dir() {
-                self.own_contents(&path, kind)?;
+                self.chown_recursive(&path, kind)?;
             }
             if found.uid() != uid {
                 lchown(&path, Some(uid), Some(gid)).map_err(failed("set the owner of", &path))?;
@@ -176,13 +176,13 @@ impl Files {
     }
 
     /// Keeps what was created so far, even if the command fails.
-    pub(super) fn keep(&mut self) {
+    pub(super) fn keep_on_failure(&mut self) {
         self.created.clear();
     }
 
-    /// Calls [`Self::keep`], and returns a line for each file written since the last commit.
+    /// Calls [`Self::keep_on_failure`], and returns a line for each file written since the last commit.
     pub(super) fn commit(&mut self) -> Vec<String> {
-        self.keep();
+        self.keep_on_failure();
         self.written.drain(..).map(|path| format!("wrote {}", path.display())).collect()
     }
 }
@@ -237,7 +237,7 @@ mod tests {
         let mut files = Files::lock(&paths).unwrap();
         files.begin().unwrap();
         files.write(&paths.admin_token(), b"token", Access::Config(Kind::Gateway)).unwrap();
-        files.keep();
+        files.keep_on_failure();
         files.write(&paths.admin_token(), b"other", Access::Config(Kind::Gateway)).unwrap();
         files.state_dir(&paths.metadata_dir(), Kind::Storage).unwrap();
         files.write(&paths.first_layout(), b"1", Access::State(Kind::Storage)).unwrap();

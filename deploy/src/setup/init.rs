@@ -173,7 +173,7 @@ fn new_keys(
         new_key::deliver(&key, file, &mut installer.outcome)?;
         key
     };
-    installer.files.keep();
+    installer.files.keep_on_failure();
     Ok((key, installer.make_keys(plan)?))
 }
 

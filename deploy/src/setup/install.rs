@@ -184,7 +184,7 @@ impl<'a> Installer<'a> {
         if plan.sets_up_gateway {
             files.begin()?;
             files.state_dir(&paths.gateway_dir(), Kind::Gateway)?;
-            files.own_contents(&paths.gateway_dir(), Kind::Gateway)?;
+            files.chown_recursive(&paths.gateway_dir(), Kind::Gateway)?;
             make_key(files, Kind::Gateway, &paths.key(Kind::Gateway), &mut gateway.key)?;
         }
         Ok(Keys {
@@ -233,14 +233,14 @@ impl<'a> Installer<'a> {
         let mut node_bind = node.config.as_ref().map(|config| config.rpc_bind_addr.clone());
         if let Some(Disks { dirs, nodes, used, .. }) = &plan.disks {
             services::require_metadata_mount(paths, files)?;
-            files.own_contents(&paths.metadata_dir(), Kind::Storage)?;
+            files.chown_recursive(&paths.metadata_dir(), Kind::Storage)?;
             for disk in used {
                 // The disk's marker file will refer to the node's key, so the key must be kept even if this command fails.
-                files.keep();
+                files.keep_on_failure();
                 if let Some(id) = node.id().filter(|_| nodes.is_empty()) {
                     disk.assign_to(id)?;
                 }
-                files.own_contents(&disk.path, Kind::Storage)?;
+                files.chown_recursive(&disk.path, Kind::Storage)?;
             }
             let storage = config::Storage {
                 data: dirs,
@@ -265,11 +265,11 @@ impl<'a> Installer<'a> {
             files.write(&paths.admin_token(), token.as_bytes(), Access::Config(Kind::Gateway))?;
         }
         for (kind, _) in &texts {
-            files.keep();
+            files.keep_on_failure();
             files.write(&paths.roster(*kind), &saved.encode(), Access::State(*kind))?;
         }
         for (kind, text) in &texts {
-            files.keep();
+            files.keep_on_failure();
             files.write(&paths.config(*kind), text.as_bytes(), Access::Config(*kind))?;
         }
         self.outcome.changes.extend(files.commit());

@@ -169,7 +169,7 @@ async fn admit(
         applicant.join(&offer, Application { node: keys.node, gateway: keys.gateway, capacity, probe }).await;
     // Keep the new keys unless the registrar definitely refused the join: the token may already be bound to them.
     if !matches!(&result, Err(JoinError::Refused(refusal)) if !matches!(refusal, JoinRefusal::Failed(_))) {
-        installer.files.keep();
+        installer.files.keep_on_failure();
     }
     let joined = result.map_err(|error| add_recovery_advice(error, options, &installer.machine))?;
     let reachable_addr = match test {

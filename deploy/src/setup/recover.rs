@@ -173,7 +173,7 @@ async fn restore_nodes(
     saved.roster =
         saved.roster.signed(&Statement::Add(grant.clone(), MachineKeys { node: None, ..keys }), &root)?;
     // Keep the gateway's key even if this command fails. The nodes are about to record it, so a retry must use the same key.
-    installer.files.keep();
+    installer.files.keep_on_failure();
     let (mut roster, responders) =
         survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
     anyhow::ensure!(

@@ -109,7 +109,7 @@ impl Replica {
     }
 
     pub(super) fn marks(&self, partition_key: &[u8]) -> Watermarks {
-        self.tables.feed_marks(&Overlay::new(&self.engine), partition_key).unwrap()
+        self.tables.feed_watermarks(&Overlay::new(&self.engine), partition_key).unwrap()
     }
 
     pub(super) fn read_events(&self, read: &ReadEvents) -> EventPage {

@@ -220,7 +220,7 @@ async fn rounds(
         if options.has_points() {
             world.spawn_round_task("recovery points", points::operate(ctx.clone(), until));
         }
-        members::start_lies(ctx, Lying::WithFaults, until);
+        members::start_byzantine_faults(ctx, Lying::WithFaults, until);
         encryption::start_round(ctx, until);
         if let Some(feed) = &feed {
             feed.start_round(until);

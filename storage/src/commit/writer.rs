@@ -128,7 +128,7 @@ impl Writer {
     /// writes are refused while the feed is open, because it would acknowledge them without recording an event.
     fn feed_watermarks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Watermarks, TablesError> {
         let Some(feed) = &job.feed else { return Ok(Watermarks::default()) };
-        let watermarks = self.tables.feed_marks(overlay, &feed.partition_key)?;
+        let watermarks = self.tables.feed_watermarks(overlay, &feed.partition_key)?;
         if feed.is_sender_old && watermarks.is_open() {
             return Err(TablesError::EventsMissing);
         }

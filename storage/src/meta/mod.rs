@@ -33,7 +33,7 @@ pub use space::Space;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The bytes that [`Engine::replace_journal`] writes.
+/// The padding that [`Engine::replace_journal`] writes to force a journal rotation, in bytes.
 pub const JOURNAL_PADDING: u64 = 64 << 20;
 
 /// The callback for each entry of a scan. Its result says how to continue.

@@ -82,7 +82,7 @@ impl Service {
         let tables = self.node.rows.plane()?.tables;
         let read = move |rows: &Rows| {
             let view = rows.engine.snapshot();
-            Ok(tables.feed_marks(&Overlay::new(&*view), &shard)?.is_open())
+            Ok(tables.feed_watermarks(&Overlay::new(&*view), &shard)?.is_open())
         };
         self.node.rows.read_inline(read).await
     }

@@ -28,7 +28,11 @@ fn timestamp_of(key: &[u8]) -> u64 {
 
 impl Tables {
     /// The watermarks of the feed with this partition key. They are zero if it has never been opened.
-    pub fn feed_marks(&self, overlay: &Overlay<'_>, partition_key: &[u8]) -> Result<Watermarks, TablesError> {
+    pub fn feed_watermarks(
+        &self,
+        overlay: &Overlay<'_>,
+        partition_key: &[u8],
+    ) -> Result<Watermarks, TablesError> {
         self.load_watermarks(overlay, partition_key)
     }
 

@@ -62,7 +62,7 @@ fn without_internals(requester: &Requester, mut error: S3Error) -> S3Error {
     error
 }
 
-/// Removes the headers of an object that the caller may not see.
+/// Removes the response headers that the caller is not authorized to read.
 pub fn headers(permit: &Permit, response: &mut S3Response) {
     for (header, name) in GUARDED_HEADERS {
         if has(response.headers(), header) {

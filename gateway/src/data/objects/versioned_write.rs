@@ -28,7 +28,7 @@ pub(super) fn new_version_row(
     ObjectRow { bucket: bucket.id(), shard: bucket.shard_of(key), key: key.to_owned(), slot, stamp, state }
 }
 
-/// The object's row as it is, with the attempt's stamp. Writing it orders a change of noncurrent versions among the key's other changes.
+/// Copies the current row with this attempt's timestamp. Rewriting it serializes changes to noncurrent versions with other writes to the key.
 pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite) -> ObjectRow {
     let state = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
     object_row(bucket, key, write.stamp(), state)
@@ -56,7 +56,7 @@ pub(super) fn committed_version_id(
     attempts: &[(Stamp, VersionId)],
 ) -> Option<VersionId> {
     let Some(stamp) = write.written() else {
-        // No accept is known to have succeeded, but the version of one attempt was found as the current object.
+        // No Paxos accept round is known to have succeeded, but the version of one attempt was found as the current object.
         let object = write.row()?.live()?.id;
         return attempts.iter().any(|(_, id)| *id == object).then_some(object);
     };

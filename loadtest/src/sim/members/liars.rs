@@ -21,7 +21,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The liars send requests until `until`. Some of their replies stay false until the layout is stable.
-pub(in crate::sim) fn start_lies(ctx: &SimContext, lying: Lying, until: Duration) {
+pub(in crate::sim) fn start_byzantine_faults(ctx: &SimContext, lying: Lying, until: Duration) {
     let world = &ctx.world;
     if world.knobs.members.liars.is_empty() {
         return;

@@ -1,7 +1,7 @@
 //! Scripted scenarios in a cluster that requires signatures, with a node and a bridge that lie in every reply.
 
 use super::convert::require_signatures;
-use super::liars::{check_nodes_are_listed, start_lies};
+use super::liars::{check_nodes_are_listed, start_byzantine_faults};
 use super::publish::{Signer, sign};
 use super::tests::restart;
 use crate::sim::clients::SimContext;
@@ -62,7 +62,7 @@ fn violations(bug: Option<Bug>) -> BTreeSet<String> {
         let world = &ctx.world;
         add_nodes(world, &[(SPARE, 2)]).await;
         wait_for_second_layout(world).await;
-        start_lies(&ctx, Lying::Always, Duration::MAX);
+        start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
         sleep(SECOND).await;
         restart(world, FIRST_GATEWAY);
         sleep(MINUTE / 2).await;
@@ -107,7 +107,7 @@ fn an_unchecked_staged_change_is_found() {
 fn a_lying_node_and_bridge_block_neither_reads_nor_a_layout_change() {
     with_liars(Signatures::FromStart, None, |ctx| async move {
         let world = &ctx.world;
-        start_lies(&ctx, Lying::Always, Duration::MAX);
+        start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
         assert!(ctx.put("t", 0, "key", 100, 0).await);
         add_nodes(world, &[(SPARE, 2)]).await;
         wait_for_second_layout(world).await;
@@ -154,7 +154,7 @@ async fn remove_only_signer(ctx: &SimContext, successor: Successor) {
 fn another_gateway_signs_the_layout_of_a_removed_one() {
     for successor in [Successor::Running, Successor::Restarted, Successor::New] {
         with_liars(Signatures::FromStart, None, |ctx| async move {
-            start_lies(&ctx, Lying::Always, Duration::MAX);
+            start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
             remove_only_signer(&ctx, successor).await;
             assert!(ctx.put("t", 1, "key", 100, 0).await);
         });
@@ -166,7 +166,7 @@ fn another_gateway_finishes_the_layout_change_of_a_removed_one() {
     for successor in [Successor::Running, Successor::Restarted, Successor::New] {
         with_liars(Signatures::FromStart, None, |ctx| async move {
             let world = &ctx.world;
-            start_lies(&ctx, Lying::Always, Duration::MAX);
+            start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
             assert!(ctx.put("t", 0, "key", 100, 0).await);
             // Pause the second gateway, so that only the first one signs this layout change.
             world.pause(SECOND_GATEWAY, true);
@@ -186,7 +186,7 @@ fn a_cluster_switches_to_signatures_in_the_middle_of_a_layout_change() {
     for delay in 0..5 {
         with_liars(Signatures::Later, None, |ctx| async move {
             let world = &ctx.world;
-            start_lies(&ctx, Lying::Always, Duration::MAX);
+            start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
             assert!(ctx.put("t", 0, "key", 100, 0).await);
             let switch = async {
                 wait_until("the change begins", MINUTE, || layout_of(world, HONEST_NODE).is_changing()).await;

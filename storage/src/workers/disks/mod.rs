@@ -1,9 +1,9 @@
 //! Maintenance of this node's own disks.
 //!
-//! - Health and recovery: [`disk_monitor`] checks the data disks and triggers preallocation. [`checkpoint`] advances and replays the
-//!   write-ahead records, `staged_rows` completes the uploads found in them, and [`missing_disk`] handles a start at which they are unavailable.
+//! - Health and recovery: [`disk_monitor`] checks the data disks and triggers preallocation. [`checkpoint`] advances each disk's checkpoint, and
+//!   replays later redo records at startup. `staged_rows` completes their uploads. [`missing_disk`] handles a start without a disk that has such records.
 //! - Space: [`compaction`] rewrites segments with dead blocks, [`metadata_compaction`] compacts the metadata engine, and [`rebalance`]
-//!   moves blocks between disks. [`trim`] reduces copies to this node's share; `trim_queue` selects them.
+//!   moves blocks between disks. [`trim`] replaces a whole copy by an erasure-coded fragment, or deletes it; `trim_queue` selects the blocks.
 //! - Backup: [`metadata_mirror`] copies the metadata to the data disks, and [`retained_blocks`] frees what no recovery point needs.
 //!   [`scheduled_snapshot`] takes periodic snapshots of the metadata.
 
