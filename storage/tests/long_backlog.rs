@@ -5,9 +5,17 @@ use futures::future::join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::BlockOwner;
+use hayloft_storage::workers::Settings;
 use hayloft_storage::workers::repair::{backlog, resync};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+/// With the default `down_after`, so that a layout change waits for a node that is idle between two pings.
+async fn three_members_and_a_spare() -> TestCluster {
+    let nodes = TestCluster::boot(4, Settings::default(), Duration::from_millis(500)).await;
+    nodes.apply(&[0, 1, 2], 3).await;
+    nodes
+}
 
 fn pause_resync(nodes: &TestCluster, i: usize, paused: bool) {
     nodes.machines[i].background().workers.get(resync::NAME).unwrap().pause(paused);
@@ -15,7 +23,7 @@ fn pause_resync(nodes: &TestCluster, i: usize, paused: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_layout_sync_does_not_resend_all_missing_hashes() {
-    let nodes = TestCluster::with_three_members(4, 3).await;
+    let nodes = three_members_and_a_spare().await;
     pause_resync(&nodes, 3, true);
     join_all((0..16).map(|writer| nodes.write(0, writer * 100..(writer + 1) * 100))).await;
     nodes.until_converged().await;
@@ -31,6 +39,7 @@ async fn a_stalled_layout_sync_does_not_resend_all_missing_hashes() {
         rate < 1600 * 32 / 2
     })
     .await;
+    assert!(nodes.client().layout().is_changing());
     pause_resync(&nodes, 3, false);
     nodes.until_stable(2).await;
     assert_eq!(nodes.missing(3), 0);
@@ -38,7 +47,7 @@ async fn a_stalled_layout_sync_does_not_resend_all_missing_hashes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_node_downloads_nothing_until_it_has_space() {
-    let nodes = TestCluster::with_three_members(4, 3).await;
+    let nodes = three_members_and_a_spare().await;
     nodes.write(0, 0..1).await;
     let owner = BlockOwner::Object { bucket: BucketId([1; 16]), shard: 0, key: "large".into() };
     for byte in 0..15 {

@@ -107,7 +107,8 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    async fn boot(count: usize, settings: Settings, max_backoff: Duration) -> Self {
+    /// `count` nodes without a layout.
+    pub(crate) async fn boot(count: usize, settings: Settings, max_backoff: Duration) -> Self {
         let disks = (0..count).map(|i| MemoryDisk::new(format!("disk{i}"))).collect();
         let mut cluster = Self { machines: Vec::new(), disks, traffic: Traffic::default() };
         for i in 0..count {
