@@ -51,8 +51,8 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
             );
             return Ok(Report { json, text: show(&history), refusal: Some(refusal) });
         }
-        if state != one_line(&history) {
-            (state, stall_deadline) = (one_line(&history), Some(Instant::now() + STALL_TIME));
+        if state.replace(history.clone()).is_none_or(|before| has_advanced(&before, &history)) {
+            stall_deadline = Some(Instant::now() + STALL_TIME);
         } else if stall_deadline.take_if(|at| *at <= Instant::now()).is_some() {
             display.line.clear();
             warn_of_problems(client).await;
@@ -60,6 +60,13 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
         display.show(&history);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the change made progress. A growing number of missing blocks, as on a full node, is none.
+fn has_advanced(before: &ClusterLayoutHistory, now: &ClusterLayoutHistory) -> bool {
+    now.epoch != before.epoch
+        || partitions(now) != partitions(before)
+        || blocks_left(now) < blocks_left(before)
 }
 
 async fn warn_of_problems(client: &Client) {
@@ -381,5 +388,13 @@ mod tests {
         assert_eq!(time_left(0, 999, 1000, elapsed), None);
         assert_eq!(time_left(30, 20, 100, elapsed), None, "a new version began");
         assert_eq!(human_duration(Duration::from_secs(150)), "2 min");
+    }
+
+    #[test]
+    fn a_growing_backlog_is_no_progress() {
+        let mut more = history();
+        more.nodes[1].blocks_left = Some(2000);
+        assert!(!has_advanced(&history(), &history()) && !has_advanced(&history(), &more));
+        assert!(has_advanced(&more, &history()));
     }
 }

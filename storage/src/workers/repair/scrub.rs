@@ -156,6 +156,9 @@ impl Worker<Background> for Scrub {
         let now = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
         if round.paused {
+            if round.began_ms.is_some() {
+                report.progress(round.done, round.all.max(round.done));
+            }
             report.notes(vec!["paused: run `hayloft repair scrub resume` to continue".into()]);
             return Ok(Next::After(IDLE_INTERVAL));
         }
@@ -259,6 +262,7 @@ impl Scrub {
         found.damaged.extend(undercounted.map(|live| live.segment));
         let faults = self.handle_findings(background, disk, &found).await?;
         report.count(found.blocks, found.bytes);
+        report.progress((round.done + found.bytes).min(round.all), round.all);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
         let record_step = |round: &mut Round| {
