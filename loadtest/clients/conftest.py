@@ -19,12 +19,13 @@ import sys
 import tempfile
 import time
 import tomllib
+import weakref
 
 import boto3
 import pytest
 from botocore.config import Config
 from playwright.sync_api import sync_playwright
-from ports import free_port
+from ports import free_port, reserve_dev_ports
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BIN = pathlib.Path(os.environ.get("HAYLOFT_BIN", ROOT / "target" / "quick"))
@@ -67,6 +68,8 @@ class Cluster:
         self.options = {"storage": 3, "zones": 3, "gateways": 2, "replication": 3, **options}
         self.process = None
         self.restarted = []
+        self.reservations = contextlib.ExitStack()
+        weakref.finalize(self, self.reservations.close)
 
     def start(self, timeout=90, programs=BIN):
         self.file.unlink(missing_ok=True)
@@ -92,6 +95,7 @@ class Cluster:
         if self.process:
             self.process.send_signal(signal.SIGTERM)
             code = self.process.wait(timeout)
+            reserve_dev_ports(self.reservations, self.dir / "data")
             self.process = None
             self.log.close()
             return code

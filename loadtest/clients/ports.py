@@ -1,23 +1,44 @@
-"""Ports for the servers of tests."""
+"""Ports for the servers of tests.
 
+A port is unbound before its server starts and while it restarts. A UDP socket of the same number reserves it.
+"""
+
+import contextlib
+import json
+import pathlib
 import random
+import resource
 import socket
 
-# Ports that were handed out, and that their server may not have bound yet.
-_taken: set[int] = set()
+# Below the ports that `hayloft dev` picks, and those of outgoing connections.
+PORTS = range(12_000, 20_000)
+_reservations = contextlib.ExitStack()
+# A whole run can hold more reservations than the usual limit of 1,024 open files.
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
 
-def free_port() -> int:
-    """Below those that systems give to outgoing connections: else one of these could take it before the server does."""
-    while True:
-        port = random.randrange(12_000, 32_000)
-        if port in _taken:
-            continue
-        _taken.add(port)
-        try:
-            with socket.socket(type=socket.SOCK_DGRAM) as claim:
-                claim.bind(("127.0.0.1", port))  # So `hayloft dev` marks the ports of its daemons.
-                socket.create_server(("127.0.0.1", port)).close()
-                return port
-        except OSError:
-            continue
+def reserve(reservations: contextlib.ExitStack, host: str, port: int) -> None:
+    with contextlib.ExitStack() as pending:
+        pending.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((host, port))
+        reservations.push(pending.pop_all())
+
+
+def free_port(candidates: range = PORTS) -> int:
+    """A port that no other test gets while this process runs."""
+    for port in random.sample(candidates, len(candidates)):
+        with contextlib.suppress(OSError):
+            # On an address that no server uses, because the DNS server needs the UDP port too.
+            reserve(_reservations, "127.255.255.254", port)
+            socket.create_server(("127.0.0.1", port)).close()
+            return port
+    raise OSError(f"no port in {candidates} is free")
+
+
+def reserve_dev_ports(reservations: contextlib.ExitStack, directory: pathlib.Path) -> None:
+    """Keeps other runs of `hayloft dev` from picking the ports of a stopped one."""
+    with contextlib.suppress(FileNotFoundError):
+        for node in json.loads((directory / "state.json").read_text())["nodes"]:
+            for port in filter(None, map(node.get, ("port", "admin_port", "k2v_port", "front"))):
+                # From the second stop on, it is reserved already.
+                with contextlib.suppress(OSError):
+                    reserve(reservations, "127.0.0.1", port)

@@ -13,7 +13,7 @@ import ipaddress
 import os
 import pathlib
 import secrets
-import select
+import selectors
 import socket
 import socketserver
 import ssl
@@ -75,9 +75,12 @@ def tls_proxy(upstream: str, certificate: Certificate, host: str = "127.0.0.1") 
                 contextlib.suppress(OSError),  # The client rejects certificates, and closes without a TLS alert.
                 context.wrap_socket(self.request, server_side=True) as front,
                 socket.create_connection((target.hostname, target.port)) as back,
+                selectors.DefaultSelector() as selector,
             ):
+                for end in (front, back):
+                    selector.register(end, selectors.EVENT_READ, end)
                 while True:
-                    source = select.select([front, back], [], [])[0][0]
+                    source = selector.select()[0][0].data
                     if not (data := source.recv(1 << 16)):
                         return
                     (back if source is front else front).sendall(data)
@@ -122,10 +125,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         cluster = Cluster(directory, storage=1, zones=1, gateways=1, replication=1)
         stack.callback(cluster.stop)
         info = cluster.start().info
-        ports: set[int] = set()
-        while len(ports) < 3:
-            ports.add(free_port())
-        s3, k2v, admin = (f"127.0.0.1:{port}" for port in ports)
+        s3, k2v, admin = (f"127.0.0.1:{free_port()}" for _ in range(3))
         (directory / "gateway.toml").write_text(
             f"{cluster.extra_gateway}"
             f"[s3_api]\napi_bind_addr = '{s3}'\ntls_cert = '{server.path}'\ntls_key = '{server.path}'\n"

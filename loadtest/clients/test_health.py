@@ -58,6 +58,8 @@ def test_alerts_and_dashboard_ask_for_what_is_there(cluster: Cluster, s3: Any, b
     s3.put_object(Bucket=bucket, Key="a", Body=b"1")
     with contextlib.suppress(ClientError):
         s3.get_object(Bucket=bucket, Key="missing")
+    # A round-trip time is exported only after the first ping.
+    wait_for(lambda: any("hayloft_peer_rtt_seconds" in scrape(place) for place in ports(cluster)), 90)
     families = {family for place in ports(cluster) for family in scrape(place)}
     alerts = yaml.safe_load((ROOT / "deploy/monitoring/hayloft.rules.yml").read_text())["groups"][0]["rules"]
     dashboard = (ROOT / "deploy/monitoring/hayloft.dashboard.json").read_text()
