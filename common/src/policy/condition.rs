@@ -50,8 +50,8 @@ enum Comparison {
     Date(Relation, Vec<i64>),
     Bool(Vec<bool>),
     Address(Vec<Network>),
-    /// Whether the request must lack the key.
-    Missing(bool),
+    /// `true` matches a request that lacks the key, and `false` one that has it.
+    Missing(Vec<bool>),
 }
 
 /// One operator and key of a `Condition` element, with its values.
@@ -100,8 +100,8 @@ impl Condition {
     /// Whether the request satisfies the condition.
     pub(super) fn holds(&self, request: &Evaluation<'_>) -> bool {
         let actual = request.values(&self.condition_key);
-        if let Comparison::Missing(missing) = self.test {
-            return actual.is_empty() == missing;
+        if let Comparison::Missing(values) = &self.test {
+            return values.contains(&actual.is_empty());
         }
         if actual.is_empty() {
             return self.if_exists
@@ -206,7 +206,7 @@ fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Comparison, b
         "DateGreaterThanEquals" => date(Relation::AtLeast),
         "Bool" => bools().map(Comparison::Bool),
         "IpAddress" | "NotIpAddress" => address(),
-        "Null" => bools().map(|values| Comparison::Missing(values == [true])),
+        "Null" => bools().map(Comparison::Missing),
         _ => return None,
     };
     Some(test.map(|test| (test, name.contains("Not"))))
@@ -313,6 +313,8 @@ mod tests {
         }
         assert!(!holds("Null", &["true"], &["a"]));
         assert!(holds("Null", &["false"], &["a"]));
+        assert!(holds("Null", &["true", "true"], &[]) && !holds("Null", &["true", "true"], &["a"]));
+        assert!(holds("Null", &["true", "false"], &[]) && holds("Null", &["true", "false"], &["a"]));
     }
 
     #[test]
