@@ -54,7 +54,7 @@ pub(crate) struct Fleet {
     exit_sender: mpsc::UnboundedSender<(String, std::io::Result<ExitStatus>)>,
 }
 
-/// The signals that end a supervisor.
+/// The signals that end a long-running command.
 pub(crate) struct Stop(Vec<tokio::signal::unix::Signal>);
 
 impl Stop {

@@ -133,3 +133,18 @@ def test_a_drill_measures_and_leaves_all_as_it_was(own_cluster: Cluster, tmp_pat
     text = page.read_text()
     assert victim in text and "| --- |" in text, text
     assert cluster.ctl("health")["says"].startswith("healthy")
+
+
+@pytest.mark.parametrize(
+    ("take", "bring"),
+    [("kill -TERM $PPID", ":"), ("kill -HUP $PPID", ":"), ("false", ":"), (":", "kill -INT $PPID")],
+    ids=["terminated", "hung up", "take fails", "interrupted while recovering"],
+)
+def test_a_drill_that_ends_early_cleans_up(own_cluster: Cluster, tmp_path: pathlib.Path, take: str, bring: str) -> None:
+    own_cluster.options["gateways"] = 1
+    cluster = own_cluster.start()
+    wait_for(lambda: cluster.ctl("health")["says"].startswith("healthy"))
+    commands = ["--take", take, "--bring", f"touch {tmp_path}/back; {bring}"]
+    result = cluster.ctl("drill", "node", "nas", "--for", "2s", *commands, "--yes", check=False)
+    assert result.returncode == 1 and (tmp_path / "back").exists(), result.stderr
+    assert "drill-" not in str([cluster.ctl("bucket", "list"), cluster.ctl("key", "list")])

@@ -10,6 +10,7 @@ use crate::client::Client;
 use crate::cluster_file::{ClusterFile, Process};
 use crate::ctl::{Connection, Report};
 use crate::s3::{Access, S3Object};
+use crate::supervisor::Stop;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use hayloft_common::config::size::parse_duration;
@@ -22,6 +23,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::signal::unix::SignalKind;
 
 /// How long requests are measured before the outage.
 const BASELINE: Duration = Duration::from_secs(10);
@@ -161,10 +163,37 @@ impl TestBucket {
         Ok(Self { bucket, key, name })
     }
 
-    async fn delete(self, client: &Client, object: &S3Object) {
+    /// Writes the object that the probe uses.
+    async fn create_object(
+        &self,
+        env: &Env,
+        options: &Options,
+        connection: &Connection,
+        cluster: Option<&ClusterFile>,
+    ) -> anyhow::Result<S3Object> {
+        let endpoint = options.s3_url.as_ref().or_else(|| cluster?.s3.endpoints.first());
+        let region = cluster.map_or(&options.region, |cluster| &cluster.s3.region);
+        let secret = self.key.secret_access_key.as_deref().unwrap_or_default();
+        let access = Access {
+            endpoint: endpoint.map_or("http://127.0.0.1:3900", String::as_str).to_owned(),
+            credentials: Credentials::new(region, &self.key.access_key_id, secret),
+        };
+        let (ca_cert, location) = (connection.ca_cert(), (self.name.as_str(), "drill"));
+        let object =
+            S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;
+        object
+            .put_or_get(Some(b"0".to_vec()))
+            .await
+            .map_err(|error| anyhow::anyhow!("cannot write test objects: {error}"))?;
+        Ok(object)
+    }
+
+    async fn delete(self, client: &Client, object: Option<&S3Object>) {
         let id = self.bucket.id.to_string();
         let done = async {
-            object.delete().await?;
+            if let Some(object) = object {
+                object.delete().await?;
+            }
             client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await?;
             client.post(Endpoint::DeleteKey, &[("id", &self.key.access_key_id)], &json!({})).await?;
             anyhow::Ok(())
@@ -212,6 +241,70 @@ fn check_preconditions(options: &Options, target: &str, health: &ClusterHealth) 
     Ok(())
 }
 
+async fn unless_stopped<T>(stop: &mut Stop, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        result = work => Some(result),
+        () = stop.wait() => None,
+    }
+}
+
+struct Drill<'a> {
+    env: Env,
+    client: &'a Client,
+    target: String,
+    outage: Outage,
+    duration: Duration,
+}
+
+impl Drill<'_> {
+    /// Measures before, during and after the outage. The outage is ended even if a signal arrives, or if it began only in part.
+    async fn measure(&self, probe: &Probe, mut stop: Stop) -> anyhow::Result<DrillReport> {
+        let target = &self.target;
+        let interrupted = || format!("the drill was interrupted; {target} is online");
+        let mut report = DrillReport::new(target, self.env.wall_millis());
+        eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
+        unless_stopped(&mut stop, tokio::time::sleep(BASELINE)).await.with_context(interrupted)?;
+        report.before = probe.take();
+
+        eprintln!("Taking {target} offline for {} s.", self.duration.as_secs());
+        let detected = match self.outage.begin().await {
+            Ok(()) => unless_stopped(&mut stop, self.wait_out_outage()).await.with_context(interrupted),
+            // A rename that failed has changed nothing, and undoing it would delete the directory.
+            Err(error) if matches!(self.outage, Outage::Directory(_)) => return Err(error),
+            Err(error) => Err(error),
+        };
+        report.during = probe.take();
+        // Print nothing before this: after a hangup, printing fails.
+        self.outage.end().await.with_context(|| format!("{target} may still be offline"))?;
+        report.detected = detected?;
+
+        eprintln!("It is back online. Waiting for the cluster to recover.");
+        report.recovered =
+            unless_stopped(&mut stop, self.wait_for_recovery()).await.with_context(interrupted)?;
+        report.after = probe.take();
+        Ok(report)
+    }
+
+    /// Waits for the outage's duration. Returns how long the cluster took to detect it.
+    async fn wait_out_outage(&self) -> Option<Duration> {
+        let started = self.env.now();
+        let detected = poll_until(&self.env, self.duration, async || {
+            self.client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
+        })
+        .await;
+        tokio::time::sleep(self.duration.saturating_sub(self.env.now().saturating_sub(started))).await;
+        detected
+    }
+
+    async fn wait_for_recovery(&self) -> Option<Duration> {
+        // The gateway notices the end of the outage only when it next polls the nodes.
+        let detection_delay = 5 * POLL_INTERVAL;
+        tokio::time::sleep(detection_delay).await;
+        let is_done = async || has_recovered(self.client).await.unwrap_or(false);
+        poll_until(&self.env, RECOVERY_TIMEOUT, is_done).await.map(|time| time + detection_delay)
+    }
+}
+
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
@@ -219,58 +312,21 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let initial_health = client.cluster_health().await?;
     let target = format!("{:?} {}", options.kind, options.name).to_lowercase();
     check_preconditions(options, &target, &initial_health)?;
+    let stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
-    let endpoint = options.s3_url.as_ref().or_else(|| cluster.as_ref()?.s3.endpoints.first());
-    let region = cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region);
-    let secret = test_bucket.key.secret_access_key.as_deref().unwrap_or_default();
-    let access = Access {
-        endpoint: endpoint.map_or("http://127.0.0.1:3900", String::as_str).to_owned(),
-        credentials: Credentials::new(region, &test_bucket.key.access_key_id, secret),
+    let object = match test_bucket.create_object(&env, options, connection, cluster.as_ref()).await {
+        Ok(object) => object,
+        Err(error) => {
+            test_bucket.delete(&client, None).await;
+            return Err(error);
+        }
     };
-    let (ca_cert, location) = (connection.ca_cert(), (test_bucket.name.as_str(), "drill"));
-    let object = S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;
-    object
-        .put_or_get(Some(b"0".to_vec()))
-        .await
-        .map_err(|error| anyhow::anyhow!("cannot write test objects: {error}"))?;
     let probe = Probe::start(&env, &object, initial_health.shares.is_some());
-    let mut report = DrillReport::new(&target, env.wall_millis());
-    eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
-    tokio::time::sleep(BASELINE).await;
-    report.before = probe.take();
-
-    eprintln!("Taking {target} offline for {} s.", options.duration.as_secs());
-    outage.begin().await?;
-    let outage_start = env.now();
-    let during = async {
-        report.detected = poll_until(&env, options.duration, async || {
-            client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
-        })
-        .await;
-        tokio::time::sleep(options.duration.saturating_sub(env.now().saturating_sub(outage_start))).await;
-    };
-    // Ctrl-C must end the outage too.
-    let is_complete = tokio::select! {
-        () = during => true,
-        _ = tokio::signal::ctrl_c() => false,
-    };
-    report.during = probe.take();
-    eprintln!("Bringing it back online.");
-    outage.end().await?;
-    if !is_complete {
-        drop(probe);
-        test_bucket.delete(&client, &object).await;
-        anyhow::bail!("the drill was interrupted; {target} is back online");
-    }
-    // Wait before checking for recovery, because the gateway notices the end of the outage only when it next polls the nodes.
-    let detection_delay = 5 * POLL_INTERVAL;
-    tokio::time::sleep(detection_delay).await;
-    report.recovered =
-        poll_until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
-    report.recovered = report.recovered.map(|time| time + detection_delay);
-    report.after = probe.take();
-    drop(probe);
-    test_bucket.delete(&client, &object).await;
+    let drill = Drill { env, client: &client, target, outage, duration: options.duration };
+    let report = drill.measure(&probe, stop).await;
+    probe.stop().await;
+    test_bucket.delete(&client, Some(&object)).await;
+    let report = report?;
     let text = report.to_string();
     std::fs::write(&options.page, &text)
         .with_context(|| format!("cannot write {}", options.page.display()))?;

@@ -4,6 +4,7 @@ use crate::s3::S3Object;
 use hayloft_common::env::{Env, TaskHandle};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::RwLock;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,6 +23,8 @@ pub(super) struct Sample {
 pub(super) struct Probe {
     samples: Arc<Mutex<Vec<Sample>>>,
     tasks: Vec<TaskHandle>,
+    /// Each request holds a read lock.
+    in_flight: Arc<RwLock<()>>,
 }
 
 impl Probe {
@@ -33,16 +36,19 @@ impl Probe {
         let random = std::iter::repeat_with(|| env.random_u64().to_le_bytes()).flatten();
         let block: Option<Vec<u8>> = uses_blocks.then(|| random.take(BLOCK_OBJECT_BYTES).collect());
         let samples = Arc::<Mutex<Vec<Sample>>>::default();
+        let in_flight = Arc::new(RwLock::new(()));
         let tasks = [true, false].into_iter().map(|is_write| {
             let (object, samples, clock) = (object.clone(), samples.clone(), env.clone());
-            let block = block.clone();
+            let (block, in_flight) = (block.clone(), in_flight.clone());
             env.spawn("probe", async move {
                 loop {
                     let started = clock.now();
                     let body = is_write.then(|| {
                         block.clone().unwrap_or_else(|| started.as_millis().to_string().into_bytes())
                     });
+                    let request = in_flight.read().await;
                     let failure = object.put_or_get(body).await.err().map(|error| error.to_string());
+                    drop(request);
                     let latency = clock.now().saturating_sub(started);
                     if let Ok(mut samples) = samples.lock() {
                         samples.push(Sample { is_write, latency, failure });
@@ -52,7 +58,13 @@ impl Probe {
             })
         });
         let tasks = tasks.collect();
-        Self { samples, tasks }
+        Self { samples, tasks, in_flight }
+    }
+
+    /// Waits for the requests in flight, so that no write follows the object's deletion.
+    pub(super) async fn stop(self) {
+        // The lock is never released: an aborted task may still be polled once.
+        std::mem::forget(self.in_flight.write().await);
     }
 
     /// Takes the samples collected since the previous call.
