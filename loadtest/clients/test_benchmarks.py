@@ -57,7 +57,7 @@ def results(tmp_path: pathlib.Path) -> pathlib.Path:
         },
         "full_node": {
             "blocks": 400_000,
-            "steps": {"scrub": {"cpu_seconds": 1200, "traffic_mb": 0.5, "peak_mib": 111, "metadata_mib": 96}},
+            "steps": {"scrub": {"seconds": 9, "cpu_seconds": 1200, "traffic_mb": 0.5, "peak_mib": 111, "metadata_mib": 96}},
         },
         "large_node": {"blocks": 4_000_000, "steps": {}},
         "stores": stores,
@@ -98,7 +98,7 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         "| List 2,000 keys, 1 client | 4,000,000 keys/s (0.38 ms) | 1,000,000 keys/s (0.38 ms) |",
         "| Step, with 400,000 blocks per node |",
         "| Step, with 4,000,000 blocks per node |",
-        "| Scrub one node | 1,200.0 s | 0.5 MB | 111 MiB | 96 MiB |",
+        "| Scrub one node | 9.0 s | 1,200.0 s | 0.5 MB | 111 MiB | 96 MiB |",
     ]:
         assert row in text
     assert handwritten(text) == handwritten((ROOT / page.PAGE).read_text())

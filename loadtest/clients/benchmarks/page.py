@@ -240,13 +240,14 @@ def memory(read: Read) -> Block:
 
 def full_node(read: Read, section: str = "full_node") -> Block:
     result = read(section)
-    heads = ["CPU of all nodes", "RPC traffic", "Peak memory of a node since its start", "Metadata of a node"]
+    heads = ["Time", "CPU of all nodes", "RPC traffic", "Peak memory of a node since its start", "Metadata of a node"]
     rows = [[f"Step, with {result['blocks']:,} blocks per node", *heads]]
     for name, step in result["steps"].items():
         if name not in FULL_NODE_STEPS:
             raise BenchmarkError(f"the page has no row for the step {name}: add it to benchmarks/page.py")
         sizes = (f"{step[figure]:,} MiB" for figure in ("peak_mib", "metadata_mib"))
-        rows.append([FULL_NODE_STEPS[name], f"{step['cpu_seconds']:,.1f} s", f"{step['traffic_mb']:,.1f} MB", *sizes])
+        times = (f"{step[figure]:,.1f} s" for figure in ("seconds", "cpu_seconds"))
+        rows.append([FULL_NODE_STEPS[name], *times, f"{step['traffic_mb']:,.1f} MB", *sizes])
     return Block(table(rows))
 
 
@@ -281,12 +282,12 @@ def headline(read: Read) -> str:
     )
     round_trips, seconds = (median(read("distance")[name]) for name in ("small_put_round_trips", "put_seconds"))
     homes = "\n".join(
-        f"| Uploads by {', '.join(clients)}; three homes with {mbit} Mbit/s uplinks (emulated) "
+        f"| Uploads by {', '.join(clients)}; three homes with {mbit} Mbit/s uplinks (emulated, MTU 9,000) "
         f"| Share of the uplink: {share_range(clients, 'hayloft')} (Garage: {share_range(clients, 'garage')}) |"
         for mbit, clients in uploads_by_uplink(read("home_links")).items()
     )
     return f"""\
-Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced copies. All but the last two rows are with encryption. The
+Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced, encrypted copies. The
 [benchmarks]({PAGE}) have the method, the [cost of encryption]({PAGE}#encryption), and the same cases for Garage, MinIO and SeaweedFS.
 
 | Case | Result |
