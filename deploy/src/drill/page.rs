@@ -69,13 +69,16 @@ impl fmt::Display for DrillReport {
         };
         writeln!(f, "# Drill: {}\n\n{}\n", printable(&self.target), self.started_at)?;
         let verdict = match self.failed() {
+            0 if self.detected.is_none() => {
+                "Inconclusive: every request succeeded, but the cluster saw no outage. Check --take, or raise --for.".to_owned()
+            }
             0 => "No client impact: every request succeeded.".to_owned(),
             failed => format!("Requests that failed: {failed}."),
         };
         writeln!(f, "{verdict}\n")?;
-        writeln!(f, "- The cluster reported the failure {}.", seconds(self.detected))?;
+        writeln!(f, "- Failure detected: {}.", seconds(self.detected))?;
         let recovered = seconds(self.recovered);
-        writeln!(f, "- Once it was back online, full redundancy was restored {recovered}.\n")?;
+        writeln!(f, "- Full redundancy, once it was back online: {recovered}.\n")?;
         writeln!(f, "| | requests | failed | median | p99 | max |")?;
         writeln!(f, "| --- | ---: | ---: | ---: | ---: | ---: |")?;
         for (name, samples) in
@@ -107,6 +110,7 @@ mod tests {
         };
         let mut report = DrillReport::new("node nas", 0);
         report.during = (1..=100).map(|ms| sample(ms, None)).collect();
+        assert!(report.to_string().contains("Inconclusive"));
         report.detected = Some(Duration::from_secs(4));
         assert!(report.to_string().contains("No client impact"));
         assert!(
