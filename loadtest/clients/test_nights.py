@@ -102,6 +102,8 @@ def test_uploads_go_on_while_one_node_is_full(own_cluster: Cluster) -> None:
         full = rf"{re.escape(str(data))}.* full"
         wait_for(lambda: re.search(full, str(cluster.ctl("health")["problems"])), timeout=10)
         assert len(s3.get_object(Bucket="dev", Key="19")["Body"].read()) == 8 << 20
+        subprocess.run(["mount", "-o", "remount,size=500M", data], check=True)
+        wait_for(lambda: 500 << 20 in [n.get("dataPartition", {}).get("total") for n in cluster.ctl("status")["nodes"]])
     finally:
         cluster.stop()
         subprocess.run(["umount", "-l", data], check=False)
@@ -148,3 +150,14 @@ def test_a_drill_that_ends_early_cleans_up(own_cluster: Cluster, tmp_path: pathl
     result = cluster.ctl("drill", "node", "nas", "--for", "2s", *commands, "--yes", check=False)
     assert result.returncode == 1 and (tmp_path / "back").exists(), result.stderr
     assert "drill-" not in str([cluster.ctl("bucket", "list"), cluster.ctl("key", "list")])
+
+
+def test_a_paused_scrub_is_listed_as_paused(own_cluster: Cluster) -> None:
+    def paused() -> list[str]:
+        nodes = own_cluster.ctl("worker", "list")["success"].values()
+        return [worker["name"] for workers in nodes for worker in workers if worker["state"] == "paused"]
+
+    own_cluster.start().ctl("repair", "scrub", "pause")
+    wait_for(lambda: paused() == ["scrub"] * 3, 90)
+    own_cluster.ctl("repair", "scrub", "resume")
+    wait_for(lambda: not paused(), 90)

@@ -105,8 +105,7 @@ pub fn disk_free(disk: &DiskStats) -> u64 {
 
 /// A data disk's total size: its configured capacity, or else the size of its file system.
 pub fn disk_size(disk: &DiskStats) -> u64 {
-    // `weight` is the disk's size at startup, and the file system may have grown since.
-    disk.weight.max(disk.available).min(disk.total)
+    disk.weight.min(disk.total)
 }
 
 /// Divides a file system's space evenly among the data directories on it, so that sums count it once.

@@ -16,7 +16,7 @@ pub struct DiskStats {
     pub total: u64,
     /// What may still be written before the disk counts as full.
     pub available: u64,
-    /// Placement weight for new blocks: the configured capacity, or `total`.
+    /// The configured capacity, or `total`. After the next start, this is the placement weight for new blocks.
     pub weight: u64,
     /// Blocks in the index.
     pub blocks: u64,
@@ -44,7 +44,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         path: volume.name.clone(),
         total: space.total,
         available,
-        weight: volume.weight,
+        weight: volume.capacity.unwrap_or(space.total),
         blocks: usage.blocks(),
         live_bytes: usage.live_bytes(),
         dead_bytes: usage.file_bytes().saturating_sub(usage.live_bytes() + usage.retained_bytes()),

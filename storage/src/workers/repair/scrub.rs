@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = "scrub";
+pub const PAUSED_NOTE: &str = "paused: run `hayloft repair scrub resume` to continue";
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes read in one step.
 const STEP_BYTES: u64 = 32 << 20;
@@ -159,9 +160,10 @@ impl Worker<Background> for Scrub {
             if round.began_ms.is_some() {
                 report.progress(round.done, round.all.max(round.done));
             }
-            report.notes(vec!["paused: run `hayloft repair scrub resume` to continue".into()]);
+            report.notes(vec![PAUSED_NOTE.into()]);
             return Ok(Next::After(IDLE_INTERVAL));
         }
+        report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
         let interval = background.settings.scrub_interval.as_millis() as u64;
         if round.began_ms.is_none() {
             let due = round.last.is_none_or(|(began, _)| is_next_due(began, now, interval));
@@ -178,7 +180,6 @@ impl Worker<Background> for Scrub {
             round.all = bytes_on_disks(node).await?.max(round.done);
         }
         report.progress(round.done, round.all);
-        report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
         if let Some(pause) = pacing_delay(&round, now, interval) {
             return Ok(Next::After(pause.min(IDLE_INTERVAL)));
         }
