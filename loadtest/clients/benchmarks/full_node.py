@@ -172,7 +172,7 @@ class Run:
             self.wait_for_worker("block scan", first, blocks)
         with self.step("recovery_point"):
             self.ctl("recovery-points", "enable")
-            self.ctl("recovery-points", "take")
+            self.ctl("recovery-points", "take", "--node", first.info["node_id"])
         first.stop()
         with self.step("start"):
             first.start()
