@@ -8,7 +8,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// Only reads that take longer than this (*long* reads) are charged to the budget.
 const SHORT_READ: Duration = Duration::from_micros(200);
@@ -16,42 +15,26 @@ const SHORT_READ: Duration = Duration::from_micros(200);
 const LONG_READ_FACTOR: u32 = 10;
 /// The burst allowance: how far the charged time may run ahead of the clock.
 const BURST_ALLOWANCE: Duration = Duration::from_secs(1);
-/// The maximum number of reads on blocking threads. Workers start hundreds of reads at once, and each thread's allocator cache costs about 1 MiB.
-const MAX_OFFLOADED: usize = 16;
 
-pub(super) struct InlineReads {
-    /// The time up to which the budget is spent, in microseconds on the node's monotonic clock.
-    spent_until: AtomicU64,
-    threads: Semaphore,
-}
-
-impl Default for InlineReads {
-    fn default() -> Self {
-        Self { spent_until: AtomicU64::new(0), threads: Semaphore::new(MAX_OFFLOADED) }
-    }
-}
+/// The time up to which the budget is spent, in microseconds on the node's monotonic clock.
+#[derive(Default)]
+pub(super) struct InlineReads(AtomicU64);
 
 impl InlineReads {
     /// Runs `work` inline, or returns it if the budget is spent and it must run on a blocking thread.
     pub(super) fn run<T, W: FnOnce() -> T>(&self, clock: impl Fn() -> Duration, work: W) -> Result<T, W> {
         let start = clock();
-        if self.spent_until.load(Ordering::Relaxed) > micros(start + BURST_ALLOWANCE) {
+        if self.0.load(Ordering::Relaxed) > micros(start + BURST_ALLOWANCE) {
             return Err(work);
         }
         let result = work();
         let end = clock();
         let elapsed = end.saturating_sub(start);
         if elapsed > SHORT_READ {
-            self.spent_until.fetch_max(micros(end), Ordering::Relaxed);
-            self.spent_until.fetch_add(micros(elapsed * LONG_READ_FACTOR), Ordering::Relaxed);
+            self.0.fetch_max(micros(end), Ordering::Relaxed);
+            self.0.fetch_add(micros(elapsed * LONG_READ_FACTOR), Ordering::Relaxed);
         }
         Ok(result)
-    }
-
-    /// Runs `read`, which takes a blocking thread, once fewer than `MAX_OFFLOADED` others are running.
-    pub(super) async fn offload<T>(&self, read: impl Future<Output = T>) -> T {
-        let _permit = self.threads.acquire().await;
-        read.await
     }
 }
 
@@ -63,18 +46,6 @@ fn micros(time: Duration) -> u64 {
 mod tests {
     use super::*;
     use std::cell::Cell;
-
-    #[tokio::test]
-    async fn a_burst_of_reads_takes_a_bounded_number_of_threads() {
-        let (reads, running) = (InlineReads::default(), Cell::new(0));
-        let read = async || {
-            running.set(running.get() + 1);
-            tokio::task::yield_now().await;
-            running.replace(running.get() - 1)
-        };
-        let seen = futures::future::join_all((0..256).map(|_| reads.offload(read()))).await;
-        assert_eq!(seen.into_iter().max(), Some(MAX_OFFLOADED));
-    }
 
     #[test]
     fn long_reads_are_limited_to_a_tenth_of_the_time() {

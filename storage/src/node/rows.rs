@@ -122,7 +122,7 @@ impl Rows {
         let this = self.clone();
         match self.inline_reads.run(|| self.env.now(), move || work(&this)) {
             Ok(result) => result,
-            Err(work) => self.inline_reads.offload(self.blocking(move |_| work())).await,
+            Err(work) => self.blocking(move |_| work()).await,
         }
     }
 
