@@ -31,6 +31,3 @@ pub mod space;
 pub mod tables;
 pub mod workers;
 pub mod write_ahead;
-
-// A direct dependency only so that its version is pinned: `docs/fjall.md` says why.
-use lsm_tree as _;

@@ -14,7 +14,7 @@
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::format::{INDEX_KEY, UNTRUSTED_KEY};
-use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
+use crate::meta::{self, Batch, Engine, MetaError, Space};
 use crate::space;
 use hayloft_common::env::Env;
 use hayloft_proto::message::operate::SnapshotTaken;
@@ -24,8 +24,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Snapshots kept; older ones are removed when a new one is complete.
 const MAX_SNAPSHOTS: usize = 2;
-/// Bytes written to the copy at once.
-const BATCH_BYTES: usize = 4 << 20;
 /// The name suffix of an unfinished snapshot.
 const UNFINISHED: &str = ".unfinished";
 
@@ -94,9 +92,9 @@ impl Snapshots {
         self.remove_unfinished()?;
         std::fs::create_dir_all(&unfinished).map_err(io("cannot create", &unfinished))?;
         self.check_free_space(engine)?;
-        let view = engine.snapshot();
+        let scan = engine.snapshot().full_scan();
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
-        let entries = copy_all(&*view, &copy)?;
+        let entries = meta::copy::from_scan(scan, &copy)?;
         let mut untrusted_batch = Batch::new();
         untrusted_batch.put(Space::Node, UNTRUSTED_KEY, name.to_owned());
         // Blocks move after the snapshot, so a node that starts on it must rebuild its index.
@@ -198,31 +196,6 @@ fn sync(path: &Path) -> std::io::Result<()> {
     std::fs::File::open(path)?.sync_all()
 }
 
-/// Copies every keyspace. Returns the number of entries.
-pub(crate) fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaError> {
-    let mut entries = 0;
-    let mut batch = Batch::new();
-    for space in Space::ALL {
-        let mut failed = None;
-        view.scan(space, &KeyRange::all(), Direction::Forward, &mut |key, value| {
-            batch.put(space, key.clone(), value.clone());
-            entries += 1;
-            if batch.bytes() >= BATCH_BYTES
-                && let Err(error) = copy.commit(std::mem::take(&mut batch), false)
-            {
-                failed = Some(error);
-                return Step::Stop;
-            }
-            Step::Next
-        })?;
-        if let Some(error) = failed {
-            return Err(error);
-        }
-    }
-    copy.commit(batch, false)?;
-    Ok(entries)
-}
-
 fn directory_size(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(path)? {
@@ -237,6 +210,7 @@ fn directory_size(path: &Path) -> std::io::Result<u64> {
 mod tests {
     use super::*;
     use crate::meta::Identity;
+    use crate::meta::View as _;
     use hayloft_common::id::NodeId;
     use std::time::Duration;
 

@@ -15,6 +15,7 @@ pub(super) type Reopen = Box<dyn Fn() -> Box<dyn Engine>>;
 pub(super) fn run(fresh: impl Fn() -> Reopen) {
     batches_span_keyspaces_and_survive_reopening(&fresh());
     snapshots_ignore_later_writes(&*fresh()());
+    a_full_scan_ignores_later_writes_and_compactions(&*fresh()());
     scans_stop_and_seek(&*fresh()());
     large_values_survive_reopening(&fresh());
     random_batches_and_scans_equal_a_plain_map(&*fresh()());
@@ -64,6 +65,30 @@ fn snapshots_ignore_later_writes(engine: &dyn Engine) {
     assert_eq!(before.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"old"[..]));
     assert_eq!(keys(&*before, &KeyRange::all()).len(), 1);
     assert_eq!(engine.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"new"[..]));
+}
+
+fn a_full_scan_ignores_later_writes_and_compactions(engine: &dyn Engine) {
+    const SPACES: [Space; 2] = [OBJECT, Space::Detail];
+    // Values of this size are stored in blob files.
+    let write = |keys: std::ops::Range<u8>, byte: u8| {
+        for (space, key) in keys.flat_map(|key| SPACES.map(|space| (space, key))) {
+            engine.commit(Batch::of_put(space, vec![key], vec![byte; 3000]), false).unwrap();
+        }
+    };
+    let compact = || SPACES.into_iter().for_each(|space| engine.compact(space).unwrap());
+    write(1..4, 0);
+    compact();
+    write(4..6, 0);
+    let scan = engine.snapshot().full_scan();
+    for byte in 1..3 {
+        write(1..9, byte);
+        engine.commit(Batch::of_delete(OBJECT, vec![2]), false).unwrap();
+        compact();
+    }
+    for (space, entries) in scan {
+        let keys = (1..6).filter(|_| SPACES.contains(&space));
+        assert!(entries.eq(keys.map(|key| Ok((vec![key].into(), vec![0; 3000].into())))), "{space:?}");
+    }
 }
 
 /// Checks that snapshots never see a partial batch, even during memtable flushes.

@@ -15,8 +15,8 @@
 //! has its own memtable size ([`Config::for_node`]).
 
 use super::{
-    Batch, Direction, Engine, Identity, KeyRange, MetaError, Space, SpaceStats, Stats, Step, View, Visitor,
-    format,
+    Batch, Direction, Engine, Entries, Identity, KeyRange, MetaError, Snapshot, Space, SpaceStats, Stats,
+    Step, View, Visitor, format,
 };
 pub use config::Config;
 use error::engine_error;
@@ -32,7 +32,8 @@ mod spin;
 mod upkeep;
 
 use bytes::Bytes;
-use fjall::{AbstractTree as _, Database, Keyspace, PersistMode, Readable, Snapshot};
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode, Readable};
+use lsm_tree::Guard as _;
 use parking_lot::{Mutex, RwLock};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -68,7 +69,7 @@ pub struct FjallEngine {
     /// Serializes batch writes.
     writing: Mutex<()>,
     /// The state before the batch that is being written.
-    before: RwLock<Option<Snapshot>>,
+    before: RwLock<Option<fjall::Snapshot>>,
     /// The directory lock, held from before the engine opens. Released last.
     _directory_lock: Option<File>,
 }
@@ -241,10 +242,10 @@ impl Engine for FjallEngine {
         self.db.persist(PersistMode::SyncData).map_err(|e| self.poison("a sync", e))
     }
 
-    fn snapshot(&self) -> Arc<dyn View> {
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
         // Hold the lock while opening a snapshot, so that no batch can begin meanwhile.
         let before = self.before.read();
-        let snapshot = before.as_ref().map_or_else(|| self.db.snapshot(), Snapshot::clone);
+        let snapshot = before.as_ref().map_or_else(|| self.db.snapshot(), Clone::clone);
         Arc::new(FjallView { snapshot, spaces: self.spaces.clone() })
     }
 
@@ -297,8 +298,21 @@ impl Engine for FjallEngine {
 }
 
 struct FjallView {
-    snapshot: Snapshot,
+    snapshot: fjall::Snapshot,
     spaces: Arc<Vec<Keyspace>>,
+}
+
+impl Snapshot for FjallView {
+    /// fjall's iterators keep their snapshot open, and with it every later memtable. An iterator of the tree owns only what it reads.
+    fn entries(&self, space: Space) -> Entries {
+        let keyspace = self.spaces[space.index()].clone();
+        Box::new(keyspace.tree.iter(self.snapshot.seqno(), None).map(move |entry| {
+            // Keeps the directory locked while its files are in use.
+            let _keyspace = &keyspace;
+            let (key, value) = entry.into_inner().map_err(|e| engine_error("a scan", e.into()))?;
+            Ok((key.into(), value.into()))
+        }))
+    }
 }
 
 impl View for FjallView {
@@ -424,6 +438,25 @@ mod tests {
             };
             Box::new(reopen)
         });
+    }
+
+    #[test]
+    fn a_full_scan_keeps_no_later_memtable() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = FjallEngine::open_unclaimed(&small_config(dir.path())).unwrap();
+        let queue = engine.space(Space::Queue);
+        let write_and_flush = || {
+            let memtable = Arc::downgrade(&queue.tree.active_memtable());
+            engine.commit(Batch::of_put(Space::Queue, "key", "value"), false).unwrap();
+            queue.rotate_memtable_and_wait().unwrap();
+            memtable
+        };
+        write_and_flush();
+        let _scan = engine.snapshot().full_scan();
+        let [current, later] = [write_and_flush(), write_and_flush()];
+        // fjall frees memtables during later flushes.
+        assert!((0..100).map(|_| write_and_flush()).any(|_| later.strong_count() == 0));
+        assert!(current.strong_count() > 0);
     }
 
     /// Simulates a directory from a release that predates conditional writes.

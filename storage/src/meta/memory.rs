@@ -20,7 +20,10 @@
 
 mod map;
 
-use super::{Batch, Direction, Engine, KeyRange, MetaError, Space, SpaceStats, Stats, Step, View, Visitor};
+use super::{
+    Batch, Direction, Engine, Entries, KeyRange, MetaError, Snapshot, Space, SpaceStats, Stats, Step, View,
+    Visitor,
+};
 use bytes::Bytes;
 use map::Map;
 use parking_lot::Mutex;
@@ -262,7 +265,7 @@ impl Engine for MemoryEngine {
         self.with(|state| if state.poisoned { Err(MetaError::Poisoned) } else { state.sync() })
     }
 
-    fn snapshot(&self) -> Arc<dyn View> {
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
         let maps = self.with(|state| {
             let mut maps = state.live.clone();
             state.snapshots += 1;
@@ -302,6 +305,15 @@ struct MemoryView(Result<Maps, MetaError>);
 impl MemoryView {
     fn map(&self, space: Space) -> Result<&Map, MetaError> {
         self.0.as_ref().map(|maps| &*maps[space.index()]).map_err(Clone::clone)
+    }
+}
+
+impl Snapshot for MemoryView {
+    fn entries(&self, space: Space) -> Entries {
+        match self.map(space) {
+            Ok(map) => Box::new(map.clone().into_entries().map(Ok)),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
     }
 }
 

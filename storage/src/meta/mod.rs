@@ -16,6 +16,7 @@
 pub mod batch;
 #[cfg(test)]
 mod conformance;
+pub(crate) mod copy;
 pub mod error;
 pub mod fjall;
 pub mod format;
@@ -99,6 +100,24 @@ pub trait View: Send + Sync {
     }
 }
 
+/// Keys and their values, in key order.
+pub type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), MetaError>> + Send>;
+/// The entries of every keyspace, in the order of the keyspaces' tags.
+pub type FullScan = [(Space, Entries); Space::COUNT];
+
+/// A [`View`] that ignores later commits.
+pub trait Snapshot: View {
+    /// The entries of a keyspace. They outlive the snapshot, and keep no later writes in memory.
+    fn entries(&self, space: Space) -> Entries;
+
+    /// Opens all entries for a long read, so that the snapshot can be dropped first.
+    fn full_scan(&self) -> FullScan {
+        let mut spaces = Space::ALL;
+        spaces.sort_by_key(|space| space.tag());
+        spaces.map(|space| (space, self.entries(space)))
+    }
+}
+
 /// The engine: a [`View`] of its latest state that can be written.
 pub trait Engine: View + 'static {
     /// Applies `batch` atomically. With `durable`, returns once it has been synced.
@@ -107,8 +126,8 @@ pub trait Engine: View + 'static {
     /// Syncs every batch committed so far.
     fn sync(&self) -> Result<(), MetaError>;
 
-    /// A snapshot of the current state. Hold it for at most one request, because the entries that it sees cannot be reclaimed.
-    fn snapshot(&self) -> Arc<dyn View>;
+    /// A snapshot of the current state. Hold it for at most one request, because all later writes stay in memory until it is dropped.
+    fn snapshot(&self) -> Arc<dyn Snapshot>;
 
     /// Reclaims the space of overwritten and deleted entries in a keyspace. Slow, but reads and writes continue meanwhile. A no-op for engines that
     /// retain no such entries.

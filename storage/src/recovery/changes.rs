@@ -1,7 +1,7 @@
 //! Buffers the changes that are committed to the metadata engine, until they are written to the metadata mirror on the data disks.
 
 use super::schedule;
-use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Stats, View, Visitor};
+use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Snapshot, Space, Stats, View, Visitor};
 use crate::rounds::ROUND_PREFIX;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ impl RecordingEngine {
     }
 
     /// Commits `last` durably. Returns the resulting state, and the changes since the previous call.
-    pub(super) fn take_changes(&self, last: Batch) -> Result<(Arc<dyn View>, Changes), MetaError> {
+    pub(super) fn take_changes(&self, last: Batch) -> Result<(Arc<dyn Snapshot>, Changes), MetaError> {
         let _guard = self.committing.lock();
         self.commit_locked(last, true)?;
         Ok((self.inner.snapshot(), std::mem::take(&mut *self.changes.lock())))
@@ -111,7 +111,7 @@ impl Engine for RecordingEngine {
         self.inner.sync()
     }
 
-    fn snapshot(&self) -> Arc<dyn View> {
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
         self.inner.snapshot()
     }
 

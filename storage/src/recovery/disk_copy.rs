@@ -11,13 +11,16 @@ use super::error::RecoveryError;
 use super::run::RunWriter;
 use super::view::{Merged, OpenRuns};
 use crate::disk::Disk;
-use crate::meta::{Direction, KeyRange, Space, Step, View};
+use crate::meta::{FullScan, KeyRange, Snapshot};
 use arc_swap::ArcSwap;
 use hayloft_common::id::ClusterId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+
+/// A comparison checks for a later state once per this many entries.
+const POLL_ENTRIES: u64 = 256;
 
 /// How a disk's newest state is brought up to date.
 pub(super) enum Backlog {
@@ -53,7 +56,6 @@ impl Backlog {
 pub(super) struct Update {
     /// The new state, with an empty list of runs that each disk fills in. Its ID is also the ID of the new run.
     pub(super) state: State,
-    pub(super) view: Arc<dyn View>,
     /// An estimate of the size of a complete copy.
     pub(super) database_bytes: u64,
     /// The earlier states to keep.
@@ -61,6 +63,35 @@ pub(super) struct Update {
     pub(super) cluster: ClusterId,
     pub(super) node_key: Vec<u8>,
 }
+
+impl Update {
+    /// Makes this the catalog's newest state.
+    fn add_to(&self, catalog: &mut Catalog, runs: &[RunInfo]) {
+        catalog.states.retain(|state| state.is_point && self.points.contains(&state.id));
+        catalog.states.push(State { runs: runs.to_vec(), ..self.state.clone() });
+        catalog.cluster = self.cluster;
+        catalog.node_key.clone_from(&self.node_key);
+    }
+}
+
+/// The contents of a new state, opened in advance so that no snapshot is held while a disk is slow.
+pub(super) struct Scans {
+    first: FullScan,
+    /// For the rewrite after a comparison has found damage.
+    second: FullScan,
+}
+
+impl Scans {
+    pub(super) fn of(snapshot: &dyn Snapshot) -> Self {
+        Self { first: snapshot.full_scan(), second: snapshot.full_scan() }
+    }
+}
+
+/// A state that was taken while an earlier one is being written, and all changes between the two.
+pub(super) type LaterState = (Arc<Update>, Vec<Arc<Changes>>);
+
+/// Work that a comparison interleaves with its own.
+type Poll<'a> = dyn FnMut() -> Result<(), RecoveryError> + 'a;
 
 pub(super) struct DiskCopy {
     pub(super) disk: Arc<dyn Disk>,
@@ -96,7 +127,15 @@ impl DiskCopy {
         self.catalog.load_full()
     }
 
-    pub(super) fn update(&self, update: &Update, backlog: &Backlog) -> Result<(), RecoveryError> {
+    /// Adds a state. A comparison also adds those that `take_later` returns meanwhile. On a busy node, their changes would otherwise exceed
+    /// [`MAX_BYTES`], and each comparison would cause another.
+    pub(super) fn update(
+        &self,
+        update: &Update,
+        backlog: &Backlog,
+        scans: Scans,
+        mut take_later: impl FnMut() -> Option<LaterState>,
+    ) -> Result<(), RecoveryError> {
         let merging = self.writing.lock();
         let io_error = RecoveryError::io(&*self.disk);
         let mut catalog = (*self.catalog()).clone();
@@ -116,20 +155,29 @@ impl DiskCopy {
             // Delete released recovery points first, because the new state may need their space.
             self.save(catalog.clone(), *merging)?;
         }
-        let runs = match newest.filter(|(_, runs)| runs.iter().all(exists)) {
-            Some((_, runs)) => self.extend(runs, update, backlog),
-            None => self.extend(Vec::new(), update, &Backlog::Rewrite),
+        let (runs, backlog) = match newest.filter(|(_, runs)| runs.iter().all(exists)) {
+            Some((_, runs)) => (runs, backlog),
+            None => (Vec::new(), &Backlog::Rewrite),
         };
-        let runs = match runs {
-            Err(RecoveryError::Damaged(damage)) => {
-                tracing::error!(%damage, "the metadata mirror is damaged; writing it again");
-                self.extend(Vec::new(), update, &Backlog::Rewrite)?
+        let mut later_runs = Vec::new();
+        let mut write_later = || {
+            if let Some((later, changes)) = take_later() {
+                later_runs.push((self.write_changes(&later, &changes)?, later));
             }
-            runs => runs?,
+            Ok(())
         };
-        catalog.states.retain(|state| state.is_point);
-        catalog.states.push(State { runs, ..update.state.clone() });
-        self.save(Catalog { cluster: update.cluster, node_key: update.node_key.clone(), ..catalog }, *merging)
+        let mut runs = self.extend(runs, update, backlog, scans, &mut write_later).inspect_err(|_| {
+            for run in later_runs.iter().filter_map(|(run, _)| *run) {
+                // The retry may need the space. If this fails, the next catalog update removes the file.
+                let _ = self.disk.remove(&run_path(run.id));
+            }
+        })?;
+        update.add_to(&mut catalog, &runs);
+        for (run, later) in later_runs {
+            runs.extend(run);
+            later.add_to(&mut catalog, &runs);
+        }
+        self.save(catalog, *merging)
     }
 
     /// Writes a run with the backlog's changes, and returns all runs of the new state.
@@ -138,25 +186,89 @@ impl DiskCopy {
         mut runs: Vec<RunInfo>,
         update: &Update,
         backlog: &Backlog,
+        scans: Scans,
+        poll: &mut Poll<'_>,
     ) -> Result<Vec<RunInfo>, RecoveryError> {
-        // The mirror may use half of the disk's reserve, so that deletions are still mirrored when the disk is full. The other half is left for
-        // compaction.
-        let mut writer = RunWriter::new(&*self.disk, update.state.id, self.reserve / 2);
-        if let Backlog::Changes(changes) = backlog {
-            write_changes(changes, &mut writer)?;
-        } else {
-            if matches!(backlog, Backlog::Rewrite) {
-                runs.clear();
-            }
-            // Do not start a full copy that cannot fit. Each attempt would fill the disk, which would then refuse new blocks.
-            let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
-            if runs.is_empty() && available < self.reserve / 2 + update.database_bytes {
-                return Err(RecoveryError::NoSpace { disk: self.disk.name() });
-            }
-            write_differences(self.read(&runs), &*update.view, &mut writer)?;
+        if matches!(backlog, Backlog::Rewrite) {
+            runs.clear();
         }
-        runs.extend(writer.finish()?);
+        let mut written = match backlog {
+            Backlog::Changes(changes) => self.write_changes(update, changes),
+            _ => self.write_differences(update, &runs, scans.first, poll),
+        };
+        if let Err(RecoveryError::Damaged(damage)) = &written {
+            tracing::error!(%damage, "the metadata mirror is damaged; writing it again");
+            runs.clear();
+            written = self.write_differences(update, &runs, scans.second, poll);
+        }
+        runs.extend(written?);
         Ok(runs)
+    }
+
+    /// The mirror may use half of the disk's reserve, so that deletions are still mirrored when the disk is full. The other half is left for
+    /// compaction.
+    fn writer(&self, update: &Update) -> RunWriter<'_> {
+        RunWriter::new(&*self.disk, update.state.id, self.reserve / 2)
+    }
+
+    fn write_changes(
+        &self,
+        update: &Update,
+        changes: &[Arc<Changes>],
+    ) -> Result<Option<RunInfo>, RecoveryError> {
+        // Newest first, so that the stable sort puts the last change of each key before the others.
+        let newest_first = changes.iter().flat_map(|changes| &changes.list).rev();
+        let mut sorted: Vec<_> = newest_first.map(|(space, key, value)| (*space, &key[..], value)).collect();
+        sorted.sort_by_key(|(space, key, _)| (space.tag(), *key));
+        sorted.dedup_by_key(|(space, key, _)| (*space, *key));
+        let mut writer = self.writer(update);
+        for (space, key, value) in sorted {
+            writer.add(&space.tagged(key), value.as_deref())?;
+        }
+        writer.finish()
+    }
+
+    /// Writes the entries that turn the contents of `runs` into those of `scan`.
+    fn write_differences(
+        &self,
+        update: &Update,
+        runs: &[RunInfo],
+        scan: FullScan,
+        poll: &mut Poll<'_>,
+    ) -> Result<Option<RunInfo>, RecoveryError> {
+        // Do not start a full copy that cannot fit. Each attempt would fill the disk, which would then refuse new blocks.
+        let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
+        if runs.is_empty() && available < self.reserve / 2 + update.database_bytes {
+            return Err(RecoveryError::NoSpace { disk: self.disk.name() });
+        }
+        let (mut old, mut writer) = (self.read(runs), self.writer(update));
+        let mut new = scan.into_iter().flat_map(|(space, entries)| {
+            entries.map(move |entry| entry.map(|(key, value)| (space.tagged(&key), value)))
+        });
+        let (mut old_head, mut new_head) = (old.next_live()?, new.next().transpose()?);
+        for count in 0.. {
+            if count % POLL_ENTRIES == 0 {
+                poll()?;
+            }
+            match (&old_head, &new_head) {
+                (Some((key, _)), _) if new_head.as_ref().is_none_or(|(new_key, _)| key < new_key) => {
+                    writer.add(key, None)?;
+                    old_head = old.next_live()?;
+                }
+                (_, Some((key, value))) => {
+                    let previous = old_head.take_if(|(old_key, _)| old_key == key);
+                    if previous.is_some() {
+                        old_head = old.next_live()?;
+                    }
+                    if previous.is_none_or(|(_, old_value)| old_value != value) {
+                        writer.add(key, Some(value))?;
+                    }
+                    new_head = new.next().transpose()?;
+                }
+                (_, None) => break,
+            }
+        }
+        writer.finish()
     }
 
     fn read(&self, runs: &[RunInfo]) -> Merged {
@@ -209,48 +321,4 @@ impl DiskCopy {
             |name: &str| u64::from_str_radix(name.strip_suffix(".run").filter(|id| id.len() == 16)?, 16).ok();
         Ok(self.disk.list(DIRECTORY)?.iter().filter_map(|entry| id_of(&entry.name)).collect())
     }
-}
-
-fn write_changes(changes: &[Arc<Changes>], writer: &mut RunWriter<'_>) -> Result<(), RecoveryError> {
-    // Newest first, so that the stable sort puts the last change of each key before the others.
-    let newest_first = changes.iter().flat_map(|changes| &changes.list).rev();
-    let mut sorted: Vec<_> = newest_first.map(|(space, key, value)| (*space, &key[..], value)).collect();
-    sorted.sort_by_key(|(space, key, _)| (space.tag(), *key));
-    sorted.dedup_by_key(|(space, key, _)| (*space, *key));
-    sorted.into_iter().try_for_each(|(space, key, value)| writer.add(&space.tagged(key), value.as_deref()))
-}
-
-/// Writes the entries that turn `old` into `new`.
-fn write_differences(
-    mut old: Merged,
-    new: &dyn View,
-    writer: &mut RunWriter<'_>,
-) -> Result<(), RecoveryError> {
-    let mut head = old.next_live()?;
-    let mut spaces = Space::ALL;
-    spaces.sort_by_key(|space| space.tag());
-    for space in spaces {
-        let mut compare = |key: &[u8], value: &[u8]| -> Result<(), RecoveryError> {
-            while let Some((old_key, old_value)) = head.take_if(|(old_key, _)| **old_key <= *key) {
-                head = old.next_live()?;
-                if old_key != key {
-                    writer.add(&old_key, None)?;
-                } else if old_value == value {
-                    return Ok(());
-                }
-            }
-            writer.add(key, Some(value))
-        };
-        let mut result = Ok(());
-        new.scan(space, &KeyRange::all(), Direction::Forward, &mut |key, value| {
-            result = compare(&space.tagged(key), value);
-            if result.is_ok() { Step::Next } else { Step::Stop }
-        })?;
-        result?;
-    }
-    while let Some((key, _)) = head {
-        writer.add(&key, None)?;
-        head = old.next_live()?;
-    }
-    Ok(())
 }

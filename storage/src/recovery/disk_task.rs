@@ -5,9 +5,10 @@
 
 use super::catalog::Catalog;
 use super::changes::Changes;
-use super::disk_copy::{Backlog, DiskCopy, Update};
+use super::disk_copy::{Backlog, DiskCopy, LaterState, Scans, Update};
 use super::error::RecoveryError;
 use crate::blocks::{BlockStore, DiskId};
+use crate::meta::Snapshot;
 use hayloft_common::env::Env;
 use hayloft_proto::watched::Watched;
 use parking_lot::Mutex;
@@ -24,10 +25,30 @@ struct Progress {
     /// points.
     is_imported: bool,
     backlog: Backlog,
+    /// The state that the backlog leads to, until it is being written.
+    waiting: Option<Arc<Update>>,
     is_merging: bool,
     /// The earliest time for the next update, on the monotonic clock.
     retry_at: Duration,
     error: Option<String>,
+}
+
+impl Progress {
+    fn enqueue(&mut self, update: Arc<Update>, backlog: Backlog) {
+        self.backlog.append(backlog);
+        self.waiting = Some(update);
+    }
+
+    fn take_backlog(&mut self) -> Backlog {
+        self.waiting = None;
+        std::mem::replace(&mut self.backlog, Backlog::NONE)
+    }
+
+    /// Takes the waiting state, unless it needs a comparison of its own.
+    fn take_later(&mut self) -> Option<LaterState> {
+        let Backlog::Changes(changes) = &mut self.backlog else { return None };
+        Some((self.waiting.take()?, std::mem::take(changes)))
+    }
 }
 
 pub(super) struct DiskTask {
@@ -46,6 +67,7 @@ impl DiskTask {
             copy: None,
             is_imported: false,
             backlog,
+            waiting: None,
             is_merging: false,
             retry_at: Duration::ZERO,
             error: None,
@@ -118,11 +140,18 @@ impl DiskTask {
         self.progress.lock().backlog.append(backlog);
     }
 
-    /// Starts to write a state, and returns whether it did. A disk that cannot do so now keeps the changes for a later state.
-    pub(super) fn update(self: &Arc<Self>, update: Arc<Update>, changes: Arc<Changes>) -> bool {
-        let is_writable = self.is_writable();
-        self.request(if is_writable { Backlog::Changes(vec![changes]) } else { Backlog::Compare });
-        if self.is_busy() || self.env.now() < self.progress.lock().retry_at {
+    /// Starts to write a state, and returns whether it did. A disk that cannot do so now keeps the changes for later.
+    pub(super) fn update(
+        self: &Arc<Self>,
+        update: Arc<Update>,
+        changes: Arc<Changes>,
+        snapshot: &dyn Snapshot,
+    ) -> bool {
+        // Read before enqueuing. Otherwise a comparison could write the state and finish in between, and it would be written twice.
+        let (is_busy, is_writable) = (self.is_busy(), self.is_writable());
+        let backlog = if is_writable { Backlog::Changes(vec![changes]) } else { Backlog::Compare };
+        self.progress.lock().enqueue(update.clone(), backlog);
+        if is_busy || self.env.now() < self.progress.lock().retry_at {
             return false;
         }
         let Some(copy) = self.copy() else {
@@ -132,15 +161,22 @@ impl DiskTask {
         if !is_writable || !self.progress.lock().is_imported {
             return false;
         }
-        let backlog = std::mem::replace(&mut self.progress.lock().backlog, Backlog::NONE);
+        let backlog = self.progress.lock().take_backlog();
+        let scans = Scans::of(snapshot);
         self.spawn(move |task| {
             let began = task.env.now();
             let mounted = task.store.mounted_directory(task.id).map_err(RecoveryError::from);
-            let result = mounted.and_then(|_| copy.update(&update, &backlog));
+            let mut has_taken_later = false;
+            let take_later = || task.progress.lock().take_later().inspect(|_| has_taken_later = true);
+            let result = mounted.and_then(|_| copy.update(&update, &backlog, scans, take_later));
             if result.is_err() {
                 let mut progress = task.progress.lock();
                 let later = std::mem::replace(&mut progress.backlog, backlog);
                 progress.backlog.append(later);
+                if has_taken_later {
+                    // Those changes are no longer in memory.
+                    progress.backlog.append(Backlog::Compare);
+                }
                 if matches!(result, Err(RecoveryError::NoSpace { .. })) {
                     progress.retry_at = began + task.env.now().saturating_sub(began) * RETRY_FACTOR;
                 }

@@ -466,7 +466,7 @@ impl Mirror {
         inner.unwritten.get_or_insert((changed_at, state.sequence));
         let (record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
         drop(inner);
-        let (view, changes) = self.engine.take_changes(record)?;
+        let (snapshot, changes) = self.engine.take_changes(record)?;
         // Read the roster after the snapshot, so that it names the key generation of every row in the snapshot.
         let trust = cluster.pool().trust();
         let saved = trust.saved_roster();
@@ -476,7 +476,6 @@ impl Mirror {
         let (update, changes) = (
             Arc::new(Update {
                 state,
-                view,
                 database_bytes: self.engine.stats().bytes(),
                 points,
                 cluster: trust.cluster(),
@@ -484,7 +483,10 @@ impl Mirror {
             }),
             Arc::new(changes),
         );
-        Ok(disks.into_values().filter(|disk| disk.update(update.clone(), changes.clone())).collect())
+        Ok(disks
+            .into_values()
+            .filter(|disk| disk.update(update.clone(), changes.clone(), &*snapshot))
+            .collect())
     }
 
     /// Stores the schedule without taking a state.

@@ -7,8 +7,7 @@ use super::view::{OnDamage, StateView};
 use crate::blocks::DiskConfig;
 use crate::disk::Disk;
 use crate::meta::format::{self, INDEX_KEY, RECORD_KEY, UNTRUSTED_KEY};
-use crate::meta::{Batch, Engine, Identity, KeyRange, MetaError, Space};
-use crate::snapshot::copy_all;
+use crate::meta::{Batch, Engine, Identity, KeyRange, MetaError, Space, copy};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use std::sync::Arc;
 
@@ -61,7 +60,7 @@ fn restore(
         "the metadata directory is empty; restoring it from the mirror on the data disks"
     );
     engine.commit(Batch::of_put(Space::Node, RESTORING_KEY, "1"), true)?;
-    let entries = copy_all(&StateView::open(copies, OnDamage::Fail), engine)?;
+    let entries = copy::from_view(&StateView::open(copies, OnDamage::Fail), engine)?;
     let mut batch = Batch::of_deletes(Space::Node, [RESTORING_KEY, INDEX_KEY]);
     if !planted.has(PlantedBug::RestoredNodeTrusted) {
         batch.put(Space::Node, UNTRUSTED_KEY, taken_ms.to_string());

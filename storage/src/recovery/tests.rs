@@ -2,7 +2,7 @@
 
 use super::catalog::{Catalog, State, run_path};
 use super::changes::{MAX_BYTES, RecordingEngine};
-use super::disk_copy::{Backlog, DiskCopy, Update};
+use super::disk_copy::{Backlog, DiskCopy, LaterState, Scans, Update};
 use super::schedule::Schedule;
 use super::{OnDamage, RecoveryError, StateView};
 use crate::disk::{Disk, MemoryDisk};
@@ -40,7 +40,7 @@ struct Model {
     random: u64,
     engine: Arc<RecordingEngine>,
     disk: Arc<MemoryDisk>,
-    copy: DiskCopy,
+    copy: Arc<DiskCopy>,
     states: BTreeMap<u64, Contents>,
     points: BTreeSet<u64>,
 }
@@ -50,7 +50,7 @@ impl Model {
         let disk = Arc::new(MemoryDisk::new("disk"));
         disk.create_dir("").unwrap();
         let engine = RecordingEngine::new(Arc::new(memory::MemoryDisk::new().open().unwrap()));
-        let copy = DiskCopy::open(disk.clone(), 0).unwrap();
+        let copy = DiskCopy::open(disk.clone(), 0).unwrap().into();
         Self { random: seed, engine, disk, copy, states: BTreeMap::new(), points: BTreeSet::new() }
     }
 
@@ -72,22 +72,43 @@ impl Model {
         }
     }
 
-    fn write(&mut self, mut backlog: Backlog, is_point: bool) -> Result<(), RecoveryError> {
+    /// Takes a state that keeps `points`, and adds it to them if it is a point.
+    fn take_state(&mut self, points: &mut BTreeSet<u64>, is_point: bool) -> (LaterState, Scans) {
         let id = self.random_below(u64::MAX);
-        let (view, changes) = self.engine.take_changes(Batch::new())?;
-        backlog.append(Backlog::Changes(vec![Arc::new(changes)]));
-        self.states.insert(id, contents(&*view)?);
-        let state = State { id, is_point, ..State::default() };
+        let (snapshot, changes) = self.engine.take_changes(Batch::new()).unwrap();
+        self.states.insert(id, contents(&*snapshot).unwrap());
+        points.extend(is_point.then_some(id));
         let update = Update {
-            state,
-            view,
+            state: State { id, is_point, ..State::default() },
             database_bytes: 0,
-            points: self.points.clone(),
+            points: points.clone(),
             cluster: ClusterId::default(),
             node_key: Vec::new(),
         };
-        self.copy.update(&update, &backlog)?;
-        self.points.extend(is_point.then_some(id));
+        ((Arc::new(update), vec![Arc::new(changes)]), Scans::of(&*snapshot))
+    }
+
+    fn write(&mut self, backlog: Backlog, is_point: bool) -> Result<(), RecoveryError> {
+        self.write_under_load(backlog, is_point, 0)
+    }
+
+    /// Writes a state, and takes up to `later_states` more during a comparison.
+    fn write_under_load(
+        &mut self,
+        mut backlog: Backlog,
+        is_point: bool,
+        mut later_states: u64,
+    ) -> Result<(), RecoveryError> {
+        let mut points = self.points.clone();
+        let ((update, changes), scans) = self.take_state(&mut points, is_point);
+        backlog.append(Backlog::Changes(changes));
+        self.copy.clone().update(&update, &backlog, scans, || {
+            later_states = later_states.checked_sub(1)?;
+            self.change(20);
+            let is_point = self.random_below(3) == 0;
+            Some(self.take_state(&mut points, is_point).0)
+        })?;
+        self.points = points;
         loop {
             let run = self.random_below(u64::MAX);
             if !self.copy.merge(run)? {
@@ -125,10 +146,15 @@ fn every_state_matches_its_snapshot_across_merges_releases_and_crashes() {
                 let operations = model.random_below(50);
                 model.disk.crash_after(operations);
             }
-            let backlog = if model.random_below(20) == 0 { Backlog::Rewrite } else { Backlog::NONE };
-            let written = model.write(backlog, is_point);
+            let backlog = match model.random_below(20) {
+                0 => Backlog::Rewrite,
+                1..6 => Backlog::Compare,
+                _ => Backlog::NONE,
+            };
+            let later_states = model.random_below(4);
+            let written = model.write_under_load(backlog, is_point, later_states);
             model.disk.crash(model.random);
-            model.copy = DiskCopy::open(model.disk.clone(), 0).unwrap();
+            model.copy = DiskCopy::open(model.disk.clone(), 0).unwrap().into();
             model.check();
             if written.is_err() {
                 model.write(Backlog::Compare, false).unwrap();
@@ -201,6 +227,21 @@ fn changes_that_exceed_the_buffer_or_meet_a_full_disk_are_not_lost() {
 }
 
 #[test]
+fn a_comparison_stores_the_states_taken_meanwhile_or_leaves_no_files() {
+    let mut model = Model::new(5);
+    model.change(3000);
+    model.write_under_load(Backlog::Compare, true, 3).unwrap();
+    assert_eq!(model.states.len(), 4);
+    assert!(model.states[&model.newest().id] == contents(&*model.engine).unwrap());
+    model.check();
+    let used = model.disk.used();
+    model.disk.set_capacity(used + used / 2);
+    assert!(matches!(model.write_under_load(Backlog::Rewrite, false, 3), Err(RecoveryError::NoSpace { .. })));
+    assert_eq!((model.states.len(), model.disk.used()), (8, used));
+    model.check();
+}
+
+#[test]
 fn corruption_is_read_from_another_disk_or_reported_exactly_and_then_repaired() {
     let mut model = Model::new(4);
     for count in [1000, 200] {
@@ -229,7 +270,7 @@ fn corruption_is_read_from_another_disk_or_reported_exactly_and_then_repaired() 
     );
     model.check();
     assert!(model.disk.flip_bit(&run_path(run.id), 100));
-    model.write(Backlog::Compare, false).unwrap();
+    model.write_under_load(Backlog::Compare, false, 3).unwrap();
     model.check();
 }
 

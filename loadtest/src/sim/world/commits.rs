@@ -3,7 +3,9 @@
 use crate::sim::net::HostId;
 use bytes::Bytes;
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Stats, View, Visitor};
+use hayloft_storage::meta::{
+    Batch, Direction, Engine, KeyRange, MetaError, Snapshot, Space, Stats, View, Visitor,
+};
 use hayloft_storage::recovery;
 use std::sync::Arc;
 
@@ -73,7 +75,7 @@ impl Engine for ObservedEngine {
         self.inner.sync()
     }
 
-    fn snapshot(&self) -> Arc<dyn View> {
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
         self.inner.snapshot()
     }
 

@@ -93,6 +93,19 @@ fn a_flush_publishes_an_unfinished_batch() {
 }
 
 #[test]
+fn a_snapshot_keeps_later_memtables() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = open(dir.path()).unwrap();
+    let rows = keyspace(&db, "rows");
+    flush_row(&rows);
+    let _snapshot = db.snapshot();
+    flush_row(&rows);
+    let later = std::sync::Arc::downgrade(&rows.tree.active_memtable());
+    (0..5).for_each(|_| flush_row(&rows));
+    assert!(later.strong_count() > 0);
+}
+
+#[test]
 fn an_emptied_keyspace_keeps_its_journal() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(dir.path()).unwrap();

@@ -92,6 +92,10 @@ impl Map {
         })
     }
 
+    pub(super) fn into_entries(self) -> impl Iterator<Item = Entry> {
+        self.chunks.into_iter().flat_map(Arc::unwrap_or_clone)
+    }
+
     /// All entries in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
