@@ -238,3 +238,13 @@ def test_one_command_turns_points_on(home: Cluster, operator: BrowserContext) ->
     home.replace(home.processes("storage")[0])
     (node,) = home.ctl("recovery-points")["success"].values()
     assert node["summary"]["isEnabled"]
+
+
+def test_a_spare_node_is_skipped_unless_it_is_named(own_cluster: Cluster) -> None:
+    own_cluster.options |= {"storage": 1, "spares": 1}
+    cluster = own_cluster.start()
+    wait_for(lambda: len(cluster.ctl("recovery-points", "enable")["success"]) == 2)
+    taken = cluster.ctl("recovery-points", "take")["success"]
+    (spare,) = cluster.ctl("recovery-points", "list")["success"].keys() - taken.keys()
+    refused = cluster.ctl("recovery-points", "take", "--node", spare, check=False)
+    assert refused.returncode == 1 and "no role" in refused.stdout + refused.stderr

@@ -30,7 +30,15 @@ impl Admin {
     }
 
     pub(super) async fn create_recovery_point(&self, call: &Call) -> AdminResult<PerNode<RecoveryPointInfo>> {
-        self.call_recovery(call, TakePoint {}, SNAPSHOT_DEADLINE, |point| point_to_api(&point, None)).await
+        let mut taken = self
+            .call_recovery(call, TakePoint {}, SNAPSHOT_DEADLINE, |point| point_to_api(&point, None))
+            .await?;
+        if !taken.success.is_empty() {
+            // A spare node has no data, so its refusal does not make the others' points incomplete.
+            let layout = self.membership.cluster().layout();
+            taken.error.retain(|node, _| layout.has_role(*node));
+        }
+        Ok(taken)
     }
 
     pub(super) async fn release_recovery_points(
