@@ -62,8 +62,14 @@ impl Stop {
         kinds.iter().copied().map(tokio::signal::unix::signal).collect::<Result<_, _>>().map(Self)
     }
 
-    pub(crate) async fn wait(&mut self) {
-        futures::future::select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    /// Runs `work`, or cancels it and returns `None` at a signal. A signal takes priority over a result.
+    pub(crate) async fn run<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let signal = futures::future::select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv())));
+        tokio::select! {
+            biased;
+            _ = signal => None,
+            result = work => Some(result),
+        }
     }
 }
 

@@ -46,12 +46,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     }
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let mut fleet = Fleet::new(&env, Some(dir.join("pids.json")));
-    // Biased so that a signal takes priority. `serve` is then dropped, and `fleet.stop` shuts the daemons down.
-    let outcome = tokio::select! {
-        biased;
-        () = stop.wait() => Ok(()),
-        outcome = serve(&env, &mut fleet, &mut state, options, &dir, file.as_deref()) => outcome,
-    };
+    let serving = Box::pin(serve(&env, &mut fleet, &mut state, options, &dir, file.as_deref()));
+    let outcome = stop.run(serving).await.unwrap_or(Ok(()));
     eprintln!("Stopping the cluster; its data stays in {}.", dir.display());
     let stopped = fleet.stop().await;
     for stale in file.iter().chain([&dir.join("cluster.json")]) {

@@ -241,13 +241,6 @@ fn check_preconditions(options: &Options, target: &str, health: &ClusterHealth) 
     Ok(())
 }
 
-async fn unless_stopped<T>(stop: &mut Stop, work: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        result = work => Some(result),
-        () = stop.wait() => None,
-    }
-}
-
 struct Drill<'a> {
     env: Env,
     client: &'a Client,
@@ -263,12 +256,12 @@ impl Drill<'_> {
         let interrupted = || format!("the drill was interrupted; {target} is online");
         let mut report = DrillReport::new(target, self.env.wall_millis());
         eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
-        unless_stopped(&mut stop, tokio::time::sleep(BASELINE)).await.with_context(interrupted)?;
+        stop.run(tokio::time::sleep(BASELINE)).await.with_context(interrupted)?;
         report.before = probe.take();
 
         eprintln!("Taking {target} offline for {} s.", self.duration.as_secs());
         let detected = match self.outage.begin().await {
-            Ok(()) => unless_stopped(&mut stop, self.wait_out_outage()).await.with_context(interrupted),
+            Ok(()) => stop.run(self.wait_out_outage()).await.with_context(interrupted),
             // A rename that failed has changed nothing, and undoing it would delete the directory.
             Err(error) if matches!(self.outage, Outage::Directory(_)) => return Err(error),
             Err(error) => Err(error),
@@ -279,8 +272,7 @@ impl Drill<'_> {
         report.detected = detected?;
 
         eprintln!("It is back online. Waiting for the cluster to recover.");
-        report.recovered =
-            unless_stopped(&mut stop, self.wait_for_recovery()).await.with_context(interrupted)?;
+        report.recovered = stop.run(self.wait_for_recovery()).await.with_context(interrupted)?;
         report.after = probe.take();
         Ok(report)
     }

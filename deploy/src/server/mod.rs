@@ -66,10 +66,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let mut fleet = Fleet::new(&Env::real(), None);
     // Closing this pipe opens the gateway's S3 port. It outlives `serve`, so that the port stays closed during shutdown.
     let mut s3_gate = None;
-    let outcome = tokio::select! { biased;
-        () = stop.wait() => Ok(()),
-        outcome = Box::pin(server.serve(&mut fleet, &mut s3_gate)) => outcome,
-    };
+    let outcome = stop.run(Box::pin(server.serve(&mut fleet, &mut s3_gate))).await.unwrap_or(Ok(()));
     let stopped = fleet.stop().await;
     outcome.and(stopped)
 }
