@@ -31,6 +31,8 @@ pub struct Status {
     /// The last error and when, by the daemon's monotonic clock.
     pub last_error: Option<(String, Duration)>,
     pub busy: bool,
+    /// Whether the worker has a pause of its own, as opposed to [`Slot::pause`].
+    pub paused: bool,
 }
 
 impl Status {
@@ -63,6 +65,10 @@ impl Report {
     /// The worker counts as busy during a step. A step that is only waiting calls this with `false`.
     pub fn set_busy(&self, is_busy: bool) {
         self.0.lock().busy = is_busy;
+    }
+
+    pub fn set_paused(&self, is_paused: bool) {
+        self.0.lock().paused = is_paused;
     }
 
     /// Sets the progress of the current round. A decrease means that a new round has begun.

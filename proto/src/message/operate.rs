@@ -43,7 +43,7 @@ impl WorkerInfo {
 
     fn new(slot: &Slot, now: Duration) -> Self {
         let status = slot.report.status();
-        let state = match (slot.is_paused(), status.busy) {
+        let state = match (slot.is_paused() || status.paused, status.busy) {
             (true, _) => WorkerState::Paused,
             (false, true) => WorkerState::Busy,
             (false, false) => WorkerState::Idle,

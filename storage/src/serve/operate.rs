@@ -11,7 +11,7 @@ use hayloft_common::schema::{BlockRefRow, Row as _, TableId};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::operate::{
     BlockErrors, BlockInfo, LaunchRepair, ListBlockErrors, ListWorkers, ReadBlockInfo, ReadFindings,
-    ReadVariables, ReferenceInfo, RetryBlocks, SetVariable, TakeSnapshot, Variables, WorkerInfo, WorkerState,
+    ReadVariables, ReferenceInfo, RetryBlocks, SetVariable, TakeSnapshot, Variables, WorkerInfo,
 };
 use hayloft_proto::message::table::ReadRange;
 use std::collections::BTreeMap;
@@ -24,12 +24,7 @@ const TRANQUILITY_SUFFIX: &str = "-tranquility";
 
 impl Service {
     pub(super) async fn list_workers(&self, _: Request<ListWorkers>) -> HandlerResult {
-        let mut workers = WorkerInfo::list(&self.background.workers, self.node.env.now());
-        // The scrub's pause is stored on disk. Its note is used instead, so that this call answers while a disk hangs.
-        for worker in workers.iter_mut().filter(|worker| worker.notes == [scrub::PAUSED_NOTE]) {
-            worker.state = WorkerState::Paused;
-        }
-        reply(&workers)
+        reply(&WorkerInfo::list(&self.background.workers, self.node.env.now()))
     }
 
     pub(super) async fn variables(&self, _: Request<ReadVariables>) -> HandlerResult {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAME: &str = "scrub";
-pub const PAUSED_NOTE: &str = "paused: run `hayloft repair scrub resume` to continue";
+const PAUSED_NOTE: &str = "paused: run `hayloft repair scrub resume` to continue";
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes read in one step.
 const STEP_BYTES: u64 = 32 << 20;
@@ -156,6 +156,7 @@ impl Worker<Background> for Scrub {
         }
         let now = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
+        report.set_paused(round.paused);
         if round.paused {
             if round.began_ms.is_some() {
                 report.progress(round.done, round.all.max(round.done));
