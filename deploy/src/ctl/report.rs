@@ -92,6 +92,11 @@ pub(super) fn format_secs(seconds: u64) -> String {
     human_duration(Duration::from_secs(seconds))
 }
 
+/// A count and its noun: `1 node`, `2 nodes`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 pub(crate) fn ago(seconds: u64) -> String {
     format!("{} ago", format_secs(seconds))
 }

@@ -2,7 +2,7 @@
 //!
 //! Lists can have millions of entries, so they are printed as they are produced.
 
-use crate::ctl::report::ProgressLine;
+use crate::ctl::report::{ProgressLine, counted};
 use crate::ctl::table::printable;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::env::Env;
@@ -31,13 +31,7 @@ impl Count {
 
 impl std::fmt::Display for Count {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{} object{} ({})",
-            self.objects,
-            if self.objects == 1 { "" } else { "s" },
-            human_size(self.bytes)
-        )
+        write!(f, "{} ({})", counted(self.objects, "object"), human_size(self.bytes))
     }
 }
 

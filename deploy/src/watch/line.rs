@@ -1,5 +1,6 @@
 //! Parses the newline-delimited JSON event stream that `hayloft watch` receives, and formats its events.
 
+use crate::ctl::report::counted;
 use crate::ctl::table::printable;
 use anyhow::Context as _;
 use serde::Deserialize;
@@ -59,7 +60,7 @@ impl Record {
     pub(super) fn text(&self) -> String {
         let object = &self.s3.object;
         let mut fields = vec![self.event_time.clone(), self.name().to_owned(), object.key.clone()];
-        fields.extend(object.size.map(|size| format!("{size} byte{}", if size == 1 { "" } else { "s" })));
+        fields.extend(object.size.map(|size| counted(size, "byte")));
         fields.extend(object.version_id.as_ref().map(|version| format!("version {version}")));
         printable(&fields.join("  ")).into_owned()
     }

@@ -3,7 +3,7 @@
 use super::{Verify, bucket_names, get, post, replica_advice, report};
 use crate::client::Client;
 use crate::ctl::progress::time_left;
-use crate::ctl::report::{ProgressLine, Report};
+use crate::ctl::report::{ProgressLine, Report, counted};
 use crate::ctl::table::{Table, printable};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
@@ -29,6 +29,7 @@ const LOST_REFERENCE: &str = "version without its reference";
 const MISSING_BLOCK: &str = "missing block";
 const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 const LOSS_LIST_TRUNCATED: &str = "block whose object does not fit in the list";
+const REPLICAS_DIFFER: &str = "replicas differ";
 const REPLICA_UNREACHABLE: &str = "replica unreachable";
 const ACKNOWLEDGED_LIST_TRUNCATED: &str = "further acknowledged losses do not fit in the list";
 
@@ -53,8 +54,8 @@ const ACKNOWLEDGED: LossList = LossList {
 /// The advice to print for specific kinds of finding.
 const ADVICE: [(&str, &str); 6] = [
     (
-        "replicas differ",
-        "Replicas also differ while a node is full or catching up, which is no damage. If `hayloft status` shows such a node, verify \
+        REPLICAS_DIFFER,
+        "Replicas differ while a node is full or catching up, which is no damage. If `hayloft status` shows such a node, verify \
          again when it is up to date.",
     ),
     (
@@ -143,7 +144,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         }
         let mut report = report(json, text, &responses.error);
         if problem_count > 0 && report.refusal.is_none() {
-            report.refusal = Some(format!("verification found {problem_count} problems"));
+            report.refusal = Some(format!("verification found {}", counted(problem_count, "problem")));
         }
         return Ok(report);
     }
@@ -160,11 +161,12 @@ impl Progress {
     fn show(&mut self, responses: &PerNode<Verification>) {
         let permille =
             |findings: &Verification| findings.progress.0.saturating_mul(1000) / findings.progress.1.max(1);
-        let done = responses.success.values().map(permille).min().unwrap_or(0);
+        let slowest = responses.success.iter().map(|(node, findings)| (permille(findings), node)).min();
+        let Some((done, node)) = slowest else { return };
         let mut text = format!("Verifying: {} %", done / 10);
         if done == 0 {
             self.since = Instant::now();
-            text += ", scanning the metadata";
+            let _ = write!(text, ", node {} is syncing and scanning its metadata", node.short());
         } else if let Some(left) = time_left(0, done, 1000, self.since.elapsed()) {
             let _ = write!(text, ", about {} left", human_duration(left));
         }
@@ -281,7 +283,7 @@ fn pending_items(findings: &Verification) -> u64 {
 }
 
 fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
-    let (nodes, unresponsive) = (responses.success.len(), responses.error.len());
+    let (nodes, unresponsive) = (responses.success.len() as u64, responses.error.len() as u64);
     if problem_count > 0 {
         let has_finding =
             |kind: &str| responses.success.values().any(|findings| findings.wrong.contains_key(kind));
@@ -289,6 +291,11 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
             .iter()
             .filter(|(kind, _)| has_finding(kind))
             .fold(String::new(), |all, (_, text)| all + text + "\n");
+        if problems_by_kind(responses).get(REPLICAS_DIFFER) == Some(&problem_count) {
+            return format!(
+                "{advice}INCOMPLETE: no damage found, but replicas differ. If that lasts, look for errors in `hayloft worker list`.\n"
+            );
+        }
         let next_step = if has_finding(LOST_BLOCK) {
             "Unless `hayloft status` names a node or disk that may have them, the cluster cannot rebuild the lost blocks; `hayloft block purge` gives them up."
         } else if has_finding(NEEDS_UNREACHABLE_NODE) {
@@ -296,12 +303,14 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
         } else {
             "Run `hayloft repair tables` and `hayloft repair blocks`, then verify again."
         };
-        return format!("{advice}FAILED: {problem_count} problems found. {next_step}\n");
+        return format!("{advice}FAILED: {} found. {next_step}\n", counted(problem_count, "problem"));
     }
     if unresponsive > 0 || nodes == 0 {
         return format!(
-            "INCOMPLETE: {unresponsive} nodes did not answer; no problems found on {nodes} others. `hayloft status` shows which are down. \
-             Verify again when they are back.\n"
+            "INCOMPLETE: {} did not answer; no problems found on {}. `hayloft status` shows which are down. \
+             Verify again when they are back.\n",
+            counted(unresponsive, "node"),
+            counted(nodes, "other")
         );
     }
     let is_pending = responses.success.values().any(|findings| !findings.pending.is_empty());
@@ -313,7 +322,7 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
     } else {
         ""
     };
-    format!("OK: no problems found on {nodes} node{}.{pending}\n", if nodes == 1 { "" } else { "s" })
+    format!("OK: no problems found on {}.{pending}\n", counted(nodes, "node"))
 }
 
 fn findings_table(responses: &PerNode<Verification>) -> String {
@@ -415,6 +424,16 @@ mod tests {
         assert_eq!(count_problems(&responses), 1);
         responses.error.insert(NodeId([2; 32]), "peer unreachable".into());
         assert_eq!(count_problems(&responses), 0);
+    }
+
+    #[test]
+    fn differing_replicas_alone_leave_a_verification_incomplete() {
+        for (missing, expected) in [(0, "\nINCOMPLETE"), (1, "\nFAILED: 6")] {
+            let wrong = [(REPLICAS_DIFFER.to_owned(), 5), (MISSING_BLOCK.to_owned(), missing)].into();
+            let success = [(NodeId([1; 32]), Verification { wrong, ..Verification::default() })].into();
+            let responses = PerNode { success, error: BTreeMap::new() };
+            assert!(verdict(&responses, count_problems(&responses)).contains(expected));
+        }
     }
 
     #[test]

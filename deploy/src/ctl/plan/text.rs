@@ -1,5 +1,6 @@
 //! Formats the results of `hayloft plan` as tables.
 
+use crate::ctl::report::counted;
 use crate::ctl::table::Table;
 use hayloft_common::config::size::human_size;
 use hayloft_common::plan::{Plan, PlanSite, SchemeEstimate, Simulated};
@@ -135,7 +136,7 @@ fn verdict(closed_form: f64, simulated: f64) -> String {
 }
 
 fn fault_tolerance(estimate: &SchemeEstimate) -> String {
-    let count = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+    let count = |count: usize, what: &str| counted(count as u64, what);
     match (estimate.survives_sites, estimate.survives_disks) {
         (_, 0) => "nothing".to_owned(),
         (0, disks) => format!("{}, no site", count(disks, "disk")),

@@ -18,6 +18,7 @@ pub(crate) const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable
 pub(crate) const MISSING_BLOCK: &str = "missing block";
 pub(crate) const NO_REDUNDANCY: &str = "block without a spare";
 pub(crate) const UNREFERENCED_BLOCK: &str = "block without reference";
+pub(crate) const REPLICAS_DIFFER: &str = "replicas differ";
 const ACKNOWLEDGED: &str = "acknowledged loss";
 const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
 const UNLISTED: &str = "block whose object does not fit in the list";
@@ -113,7 +114,7 @@ impl Verification {
         findings
     }
 
-    /// The problem count of the last finished verification, excluding problems that resolve when an unreachable node returns.
+    /// The problem count of the last finished verification, excluding problems that resolve when a node returns or catches up.
     pub fn problems(&self) -> u64 {
         self.0.lock().problems
     }
@@ -201,9 +202,15 @@ impl Verification {
         findings.running = next.is_some();
         if next.is_none() {
             state.acknowledged_losses = state.acknowledged.samples.len() as u64;
-            let is_persistent = |kind: &str| ![UNREACHABLE, NEEDS_UNREACHABLE_NODE, UNLISTED].contains(&kind);
-            state.problems =
+            let is_persistent = |kind: &str| {
+                ![UNREACHABLE, NEEDS_UNREACHABLE_NODE, UNLISTED, REPLICAS_DIFFER].contains(&kind)
+            };
+            let problems =
                 findings.wrong.iter().filter(|(kind, _)| is_persistent(kind)).map(|(_, count)| count).sum();
+            // A round that could not reach every replica may have missed the earlier problems.
+            let is_incomplete =
+                [UNREACHABLE, NEEDS_UNREACHABLE_NODE].iter().any(|kind| findings.wrong.contains_key(*kind));
+            state.problems = if is_incomplete { state.problems.max(problems) } else { problems };
         }
         findings.progress.0 = next.as_ref().map_or(findings.progress.1, |next| next.at as u64);
         state.cursor = next.map(|next| Cursor { unreachable_peers: found.unreachable_peers, ..next });
@@ -260,6 +267,25 @@ mod tests {
         verification.begin(Vec::new(), true, Scope::Everything);
         assert!(!is_fulfilled_after(3), "its findings were discarded");
         assert!(is_fulfilled_after(4));
+    }
+
+    #[test]
+    fn a_lagging_replica_is_no_damage_and_an_unreachable_one_clears_none() {
+        let verification = Verification::default();
+        let rounds = [
+            (Some(REPLICAS_DIFFER), 0),
+            (Some(UNREACHABLE), 0),
+            (Some(LOST_BLOCK), 1),
+            (Some(UNREACHABLE), 1),
+            (Some(NEEDS_UNREACHABLE_NODE), 1),
+            (None, 0),
+        ];
+        for (round, (kind, expected)) in (1..).zip(rounds) {
+            verification.begin(Vec::new(), true, Scope::Everything);
+            let problems = kind.map(|kind| (kind, String::new())).into_iter().collect();
+            verification.add(round, StepFindings { problems, ..StepFindings::default() }, None);
+            assert_eq!(verification.problems(), expected, "round {round}");
+        }
     }
 
     #[test]

@@ -9,7 +9,9 @@ use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
 use crate::workers::gc::write_merge;
-use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, MISSING_BLOCK, StepFindings};
+use crate::workers::state::findings::{
+    LOST_BLOCK, LOST_REFERENCE, MISSING_BLOCK, REPLICAS_DIFFER, StepFindings,
+};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -349,7 +351,7 @@ pub(super) async fn compare_replicas(
                 for table in tables {
                     let what =
                         format!("table {} partition {} on {}", table.name(), partition.0, peer.short());
-                    found.add_problem("replicas differ", what);
+                    found.add_problem(REPLICAS_DIFFER, what);
                 }
             }
             Err(error) => found.unreachable(peer, partition, &error.to_string()),
