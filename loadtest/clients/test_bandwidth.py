@@ -4,7 +4,7 @@ import datetime
 import os
 import pathlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -18,6 +18,14 @@ Homes = tuple[Machine, Machine]
 LIMIT = 500_000
 
 
+def join(paris: Machine, machine: Machine) -> None:
+    parsed(hayloft("join", paris.invite(machine.name), *machine.options(), "--json"))
+    # Local sockets are not limited, and all machines are on this host.
+    config = machine.config("storage")
+    config.write_text("rpc_local_socket = false\n" + config.read_text())
+    machine.start()
+
+
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
     """Paris has a gateway, and lyon only a storage node. Every write needs both."""
@@ -25,11 +33,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
     paris, lyon = Machine(directory / "paris"), Machine(directory / "lyon")
     try:
         paris.init()
-        parsed(hayloft("join", paris.invite("lyon"), *lyon.options(), "--json"))
-        # Local sockets are not limited, and both machines are on this host.
-        config = lyon.config("storage")
-        config.write_text("rpc_local_socket = false\n" + config.read_text())
-        lyon.start()
+        join(paris, lyon)
         wait_for(lambda: paris.nodes_up() == 2)
         paris.ctl("layout", "apply", "--copies", 2)
         paris.ctl("layout", "wait", "--timeout", "2m")
@@ -135,3 +139,27 @@ def test_the_command_changes_only_a_machine_that_is_configured_here(homes: Homes
         assert result.returncode != 0 and reason in result.stderr, result.stderr
     assert not list(tmp_path.iterdir())
     assert site(paris, "paris")["upload"]["limitBytesPerSec"] is None
+
+
+def test_a_key_rotation_does_not_outrun_a_slow_node(new: Callable[[str], Machine]) -> None:
+    paris, lyon, nantes = map(new, ["paris", "lyon", "nantes"])
+    paris.init()
+    join(paris, lyon)
+    join(paris, nantes)
+    wait_for(lambda: paris.nodes_up() == 3)
+    paris.ctl("layout", "apply", "--copies", 3)
+    paris.ctl("layout", "wait", "--timeout", "2m")
+    s3 = paris.s3(paris.ctl("key", "create", "laptop", "--allow-create-bucket"))
+    s3.create_bucket(Bucket="notes")
+    for number in range(300):
+        s3.put_object(Bucket="notes", Key=str(number), Body=os.urandom(16_000))
+    parsed(bandwidth(nantes, "--download", "2Mbit", "--json"))
+
+    def has_rewritten_most() -> bool:
+        status = paris.ctl("encryption")
+        return status["state"] == "on" or (status.get("progress") or {}).get("done", 0) >= 290
+
+    start = time.monotonic()
+    paris.ctl("rotate", "--yes", "--no-wait", "--recovery-key-file", paris.recovery_key)
+    wait_for(has_rewritten_most, 180)
+    assert time.monotonic() - start > 12, "it takes 18 s at the limit"

@@ -241,7 +241,7 @@ def test_one_command_turns_points_on(home: Cluster, operator: BrowserContext) ->
 
 
 def test_a_spare_node_is_skipped_unless_it_is_named(own_cluster: Cluster) -> None:
-    own_cluster.options |= {"storage": 1, "spares": 1}
+    own_cluster.options |= {"storage": 1, "zones": 1, "replication": 1, "spares": 1}
     cluster = own_cluster.start()
     wait_for(lambda: len(cluster.ctl("recovery-points", "enable")["success"]) == 2)
     taken = cluster.ctl("recovery-points", "take")["success"]

@@ -17,6 +17,7 @@ use hayloft_common::schema::{ObjectRow, PartRow, TableId};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply, Selection};
+use hayloft_proto::message::sync::ReadTotals;
 use hayloft_proto::message::table::RowBytes;
 use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,7 @@ pub(super) fn wait_for(node: NodeId, reason: &impl Display) -> Wait {
 
 struct Round<'a> {
     job: &'a Job<'a>,
+    nodes: &'a [NodeId],
     epoch: u64,
     throttle: Throttle,
     findings: Findings,
@@ -69,6 +71,7 @@ pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) 
     let throttle = Throttle::new(job.env, job.request_count);
     let mut round = Round {
         job,
+        nodes,
         epoch: layout.epoch,
         throttle,
         findings: Findings::default(),
@@ -159,7 +162,17 @@ impl Round<'_> {
         let amount = Amount { count: rows.len() as u64, bytes };
         self.job.gateway.objects.reseal(read_at, rows).await?;
         self.count_done(amount);
+        self.wait_for_stragglers().await;
         Ok(())
+    }
+
+    /// Paces the round by its slowest node. Writes return at a quorum, so they would otherwise pile up on a slow link, ahead of clients' calls.
+    /// An empty [`ReadTotals`] queues behind them, on the link and at the node's commit barrier.
+    async fn wait_for_stragglers(&self) {
+        let (cluster, barrier) = (self.job.cluster, ReadTotals { partitions: Vec::new() });
+        let connected = self.nodes.iter().filter(|node| cluster.pool().peer_stats(**node).connected);
+        // Ignore errors, because each node's own scan finds what it has missed.
+        join_all(connected.map(|node| cluster.request(*node, &barrier, CALL_DEADLINE))).await;
     }
 
     async fn encrypt(&mut self, node: NodeId, read_at: DualInstant, rows: Vec<RowBytes>) -> DomainResult<()> {
