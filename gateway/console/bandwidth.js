@@ -19,9 +19,8 @@ function catchUpCell(left) {
   if (!left) return "–";
   const { blocks, secs, isSyncing } = left;
   if (!blocks) return isSyncing ? "Syncing" : "Up to date";
-  const time =
-    typeof secs === "number" ? `${isSyncing ? "At least" : "About"} ${duration(Math.max(secs, 1))}` : "No estimate yet";
-  return [time, h("small", {}, `${count(blocks, "block")} left`)];
+  const time = typeof secs === "number" ? `About ${duration(Math.max(secs, 1))}` : "No estimate yet";
+  return [time, h("small", {}, `${count(blocks, "block")} ${isSyncing ? "found so far" : "left"}`)];
 }
 
 /**

@@ -6,13 +6,14 @@
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
+use super::progress::time_left;
 use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
 use super::signer::{Signer, check_plan};
 use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::Args;
-use hayloft_common::config::size::human_size;
+use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::crypt::{Generation, KeyState, PLAINTEXT};
 use hayloft_proto::admin::{
     EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, Endpoint,
@@ -229,8 +230,24 @@ fn poll_failed(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot read the progress, but {BACKGROUND_HINT}"))
 }
 
+/// The stage, the time and the bytes done when that stage was first seen to make progress.
+#[derive(Default)]
+struct TimeEstimate(Option<(EncryptionStage, Duration, u64)>);
+
+impl TimeEstimate {
+    /// Returns the time left in the current stage, unless that is waiting.
+    fn update(&mut self, progress: &EncryptionProgress, now: Duration) -> Option<Duration> {
+        let done = progress.done_bytes;
+        let origin = self.0.take().filter(|(stage, _, before)| *stage == progress.stage && *before <= done);
+        let remaining = progress.remaining_bytes.filter(|_| done > 0 && progress.waiting_for.is_empty())?;
+        let (_, since, before) = *self.0.insert(origin.unwrap_or((progress.stage, now, done)));
+        time_left(before, done, done.saturating_add(remaining), now.saturating_sub(since))
+    }
+}
+
 async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report> {
     let (mut line, start) = (ProgressLine::new(), Instant::now());
+    let mut estimate = TimeEstimate::default();
     let poll = async {
         if response.is_blocked() {
             client.get(Endpoint::GetEncryption, &[("recheck", "true")]).await?;
@@ -239,7 +256,11 @@ async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report>
             if response.is_blocked() && start.elapsed() > RECHECK_TIME {
                 return Ok(Some("some data cannot be encrypted until you act: see the warnings".to_owned()));
             }
-            line.show(&one_line(&response.info.status), false);
+            let status = &response.info.status;
+            let left =
+                status.progress.as_ref().and_then(|progress| estimate.update(progress, start.elapsed()));
+            let left = left.map(|left| format!("; about {} left", human_duration(left)));
+            line.show(&(one_line(status) + &left.unwrap_or_default()), false);
             tokio::time::sleep(POLL_INTERVAL).await;
             response = Response::get(client).await.map_err(poll_failed)?;
         }
@@ -364,6 +385,31 @@ mod tests {
             assert_eq!([false, true].map(|readmit| oldest_for_rotation(keys, readmit)), accepts);
         }
         assert!(must_convert(KeyState::default(), false));
+    }
+
+    #[test]
+    fn time_left_ignores_the_counting_and_earlier_stages() {
+        use EncryptionStage::{Blocks, Rows};
+        let mut estimate = TimeEstimate::default();
+        for (secs, stage, done_bytes, left) in [
+            (0, Rows, 0, None),
+            (50, Rows, 10, None),
+            (60, Rows, 20, Some(80)),
+            (70, Blocks, 30, None),
+            (90, Blocks, 40, Some(120)),
+        ] {
+            let progress = EncryptionProgress {
+                stage,
+                done: 0,
+                done_bytes,
+                remaining: None,
+                remaining_bytes: Some(100 - done_bytes),
+                waiting_for: Vec::new(),
+                is_blocked: false,
+                error: None,
+            };
+            assert_eq!(estimate.update(&progress, Duration::from_secs(secs)), left.map(Duration::from_secs));
+        }
     }
 
     #[test]

@@ -257,7 +257,9 @@ pub enum Command {
     #[command(after_help = "It is safe to interrupt and to repeat.\n\nExample:\n  hayloft encrypt --yes")]
     Encrypt(encryption::KeyChange),
     /// Rotate the encryption keys; needs the recovery key. It re-encrypts the metadata, and rewrites no blocks
-    #[command(after_help = "It is safe to interrupt.\n\nExample:\n  hayloft rotate --yes")]
+    #[command(
+        after_help = "It is safe to interrupt: `hayloft encryption --wait` waits again. Repeating it starts another generation.\n\nExample:\n  hayloft rotate --yes"
+    )]
     Rotate(encryption::KeyChange),
     /// Manage the cluster layout: zones, capacities and the replication factor
     #[command(

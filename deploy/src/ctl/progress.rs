@@ -165,7 +165,7 @@ pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     let mut line = phase(history);
     let (done, total) = partitions(history);
     if history.phase == LayoutPhase::Introduced && total > 0 {
-        let _ = write!(line, ", {done} of {total} partitions done");
+        let _ = write!(line, ", metadata of {done} of {total} partitions done");
     }
     if let blocks @ 1.. = blocks_left(history) {
         let _ = write!(line, ", {blocks} blocks left");
@@ -288,7 +288,9 @@ impl ProgressDisplay {
         let blocks_eta = time_left(0, peak - blocks, peak, peak_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
             line += "; a node is down: the change continues after a minute, unless a quorum needs that node";
-        } else if let Some(left) = rows_eta.max(blocks_eta) {
+        } else if let Some(left) = rows_eta.max(blocks_eta)
+            && (blocks == 0 || blocks_eta.is_some())
+        {
             let _ = write!(line, "; about {} left", human_duration(left));
         }
         self.line.show(&line, is_new_phase);
@@ -345,7 +347,7 @@ mod tests {
         let line = one_line(&history()).unwrap();
         assert_eq!(
             line,
-            "moving from version 3 to 4: new copies are being made, 320 of 512 partitions done, 1234 blocks left; \
+            "moving from version 3 to 4: new copies are being made, metadata of 320 of 512 partitions done, 1234 blocks left; \
              waits for home2 (bbbbbbbb), cccccccccccccccc; 1 more queued"
         );
         let stable = ClusterLayoutHistory {

@@ -58,7 +58,7 @@ fn catch_up(CatchUp { blocks, secs, is_syncing }: CatchUp) -> String {
     match secs.map(|secs| format_secs(secs.max(1))) {
         _ if blocks == 0 && is_syncing => "syncing".into(),
         _ if blocks == 0 => "up to date".into(),
-        Some(time) => format!("{} {time} ({backlog})", if is_syncing { "at least" } else { "about" }),
+        Some(time) => format!("about {time} ({backlog}{})", if is_syncing { " so far" } else { "" }),
         None => format!("{backlog}, no estimate yet"),
     }
 }
