@@ -153,7 +153,10 @@ def test_a_key_rotation_does_not_outrun_a_slow_node(new: Callable[[str], Machine
     s3.create_bucket(Bucket="notes")
     for number in range(300):
         s3.put_object(Bucket="notes", Key=str(number), Body=os.urandom(16_000))
-    parsed(bandwidth(nantes, "--download", "2Mbit", "--json"))
+    # Nodes are scanned in the order of their IDs, and the one that is being scanned cannot fall behind.
+    ids = {node["role"]["zone"]: node["id"] for node in paris.ctl("status")["nodes"] if node["role"]}
+    slow = max(lyon, nantes, key=lambda machine: ids[machine.name])
+    parsed(bandwidth(slow, "--download", "2Mbit", "--json"))
 
     def has_rewritten_most() -> bool:
         status = paris.ctl("encryption")
