@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(50);
 const PAGE: usize = 8192;
 /// Entries changed concurrently, so that one sync covers many.
-const PARALLEL: usize = 64;
+const PARALLEL: usize = 32;
 
 /// The block store's count of changes to retained copies, and the IDs of the points.
 type Inputs = (u64, Vec<u64>);

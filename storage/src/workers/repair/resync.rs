@@ -59,8 +59,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// After a page of the queue in which nothing was finished, the worker pauses this many times as long as the page took.
 const STALLED_FACTOR: u32 = 4;
-/// Blocks released concurrently, so that one sync covers many.
-const PARALLEL_RELEASES: usize = 256;
+/// Blocks released concurrently, so that one sync covers many. When lookups are slow, each takes a thread, whose allocator cache holds about 1 MB.
+const PARALLEL_RELEASES: usize = 64;
 /// The most entries remembered as waiting for their grace period.
 const MAX_WAITING: usize = 300_000;
 /// Fetches are weighted in units of this many bytes. A block of unknown size counts as an average one.
