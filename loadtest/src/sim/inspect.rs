@@ -73,18 +73,23 @@ pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<
 }
 
 /// Reports the rows whose encryption key generation differs from `generation`. Covers only running nodes and the partitions assigned to them.
+/// With `skips_resyncing`, it omits the partitions that a node does not serve yet.
 pub(super) fn rows_of_other_generations(
     world: &World,
     generation: Generation,
+    skips_resyncing: bool,
 ) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
         let Some(node) = world.node(host) else { continue };
         let (view, layout) = (node.rows.engine.snapshot(), node.control.cluster.layout());
+        let is_checked = |partition| {
+            layout.holds(node.id, partition) && (!skips_resyncing || node.control.is_member(partition))
+        };
         for table in TableId::ALL {
             let mut count = 0;
             for (key, value) in rows_of(&*view, table)? {
-                if partition_of(&key).is_some_and(|partition| layout.holds(node.id, partition)) {
+                if partition_of(&key).is_some_and(is_checked) {
                     let row_generation =
                         sealing::generation_of(table, &Stored::parse(table, &key, &value)?.short)?;
                     count += usize::from(

@@ -59,7 +59,12 @@ pub(super) fn check_request(
         );
         // If an object is overwritten during a read, its blocks may be deleted once `block_grace` has passed.
         let may_be_gone = operation == "get's body" && took > world.knobs.workers.block_grace;
+        // So may those of a put whose earlier attempt was overwritten. That is an `AmbiguousConflict` only if every replica answers.
+        let is_overwritten_put = operation == "put"
+            && took > world.knobs.workers.block_grace
+            && error.to_string().matches("is not stored on this node").count() >= 2;
         !is_load_error
+            && !is_overwritten_put
             && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))
     });
     if let Some(error) = failed {

@@ -138,10 +138,21 @@ pub(super) async fn finish(ctx: &SimContext) -> anyhow::Result<()> {
     let generation = wait_for_retirement(world).await?;
     world.log.event(FAULT, format!("the keys before generation {generation} are retired"));
     ctx.tally("keys: retired");
-    let remaining = inspect::rows_of_other_generations(world, generation)?;
-    anyhow::ensure!(remaining.is_empty(), "E5: the old keys are retired, but {}", remaining.join("; "));
+    check_no_old_rows(world, generation).await?;
     faults::heal(world);
     wait_for_block_encryption(ctx).await
+}
+
+/// A node that has restored its metadata from the mirror may hold old rows again, but must replace them before it serves them.
+async fn check_no_old_rows(world: &World, generation: Generation) -> anyhow::Result<()> {
+    let end = world.log.now() + COMPLETION_TIMEOUT;
+    while !inspect::rows_of_other_generations(world, generation, false)?.is_empty() {
+        let may_resync = world.log.now() < end;
+        let remaining = inspect::rows_of_other_generations(world, generation, may_resync)?;
+        anyhow::ensure!(remaining.is_empty(), "E5: the old keys are retired, but {}", remaining.join("; "));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
