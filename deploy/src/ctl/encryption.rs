@@ -230,16 +230,20 @@ fn poll_failed(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot read the progress, but {BACKGROUND_HINT}"))
 }
 
-/// The stage, the time and the bytes done when that stage was first seen to make progress.
+/// The stage, the time and the work done when that stage was first seen to make progress.
 #[derive(Default)]
 struct TimeEstimate(Option<(EncryptionStage, Duration, u64)>);
 
 impl TimeEstimate {
     /// Returns the time left in the current stage, unless that is waiting.
     fn update(&mut self, progress: &EncryptionProgress, now: Duration) -> Option<Duration> {
-        let done = progress.done_bytes;
+        let (done, remaining) = match progress.stage {
+            // The count of remaining bytes omits the rows' inline data.
+            EncryptionStage::Rows => (progress.done, progress.remaining),
+            EncryptionStage::Blocks => (progress.done_bytes, progress.remaining_bytes),
+        };
         let origin = self.0.take().filter(|(stage, _, before)| *stage == progress.stage && *before <= done);
-        let remaining = progress.remaining_bytes.filter(|_| done > 0 && progress.waiting_for.is_empty())?;
+        let remaining = remaining.filter(|_| done > 0 && progress.waiting_for.is_empty())?;
         let (_, since, before) = *self.0.insert(origin.unwrap_or((progress.stage, now, done)));
         time_left(before, done, done.saturating_add(remaining), now.saturating_sub(since))
     }
@@ -391,7 +395,7 @@ mod tests {
     fn time_left_ignores_the_counting_and_earlier_stages() {
         use EncryptionStage::{Blocks, Rows};
         let mut estimate = TimeEstimate::default();
-        for (secs, stage, done_bytes, left) in [
+        for (secs, stage, done, left) in [
             (0, Rows, 0, None),
             (50, Rows, 10, None),
             (60, Rows, 20, Some(80)),
@@ -400,10 +404,10 @@ mod tests {
         ] {
             let progress = EncryptionProgress {
                 stage,
-                done: 0,
-                done_bytes,
-                remaining: None,
-                remaining_bytes: Some(100 - done_bytes),
+                done,
+                done_bytes: done,
+                remaining: Some(if stage == Rows { 100 - done } else { 0 }),
+                remaining_bytes: Some(if stage == Blocks { 100 - done } else { 0 }),
                 waiting_for: Vec::new(),
                 is_blocked: false,
                 error: None,
