@@ -84,8 +84,9 @@ def rule(bucket: str, **more: Any) -> Json:
 def test_the_first_copy_and_later_changes(cluster: Cluster, s3: Any, there: Any, bucket: str) -> None:
     fill(cluster, bucket, 300, lambda number: b"x" * number)
     upload_in_parts(s3, bucket, "parts/before")
-    s3.put_object(Bucket=bucket, Key="same size", Body=b"new!")
+    # In this order, because a newer object in the replica is kept.
     there.put_object(Bucket=bucket, Key="same size", Body=b"old!")
+    s3.put_object(Bucket=bucket, Key="same size", Body=b"new!")
     replicate(cluster, bucket, "--deletes")
     wait_until_in_step(cluster, bucket)
     assert etags(there, bucket) == etags(s3, bucket)
