@@ -299,7 +299,9 @@ apps)
     step "applications"
     apps=$PWD/target/apps
     [ -x "$apps/bin/python" ] || python3 -m venv "$apps"
-    "$apps/bin/pip" install --quiet --disable-pip-version-check boto3 ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1'
+    # aiobotocore accepts only a few versions of botocore, which pip does not find by itself.
+    "$apps/bin/pip" install --quiet --disable-pip-version-check boto3==1.44.21 aiobotocore==3.11.0 'python-dateutil<3' \
+        ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1'
     opentofu "$PWD/target/opentofu"
     HAYLOFT_APPS=$apps client_tests -k test_apps "$@"
     ;;
