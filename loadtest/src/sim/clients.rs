@@ -110,14 +110,28 @@ impl SimContext {
         F: Future<Output = Result<T, DomainError>> + Send + 'static,
     >(
         &self,
+        operation: (&str, u64),
+        gateway: usize,
+        work: impl FnOnce(RunningGateway) -> F,
+    ) -> Result<T, Failure> {
+        self.request_allowing(operation, gateway, |_| false, work).await
+    }
+
+    /// As [`SimContext::request`], but an error that `is_allowed` accepts is no liveness violation.
+    async fn request_allowing<
+        T: Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
+        &self,
         (operation, bytes): (&str, u64),
         gateway: usize,
+        is_allowed: impl Fn(&DomainError) -> bool,
         work: impl FnOnce(RunningGateway) -> F,
     ) -> Result<T, Failure> {
         let start = self.now();
         let result = self.call(gateway, work).await;
         let error = match &result {
-            Err(Failure::Domain(error)) => Some(error),
+            Err(Failure::Domain(error)) if !is_allowed(error) => Some(error),
             Err(Failure::Down) => return result,
             _ => None,
         };
@@ -242,7 +256,12 @@ impl SimContext {
         let (len, class) = (content.len, self.class);
         let (state, name) = (content.state(), key.to_owned());
         let ticket = self.journal.begin(key, Intent::Create(ChangeKind::Put, len));
-        let result = self.request(("put", len), gateway, move |daemon| {
+        let is_overwritten = |error: &DomainError| {
+            let writes = self.history.writes_under(key).remove(key).unwrap_or_default().writes;
+            let grace_cutoff = self.now().saturating_sub(self.world.knobs.workers.block_grace);
+            liveness::is_overwritten_put(error, state, &writes, grace_cutoff)
+        };
+        let result = self.request_allowing(("put", len), gateway, is_overwritten, move |daemon| {
             ticket.tag(async move {
                 let bucket = daemon.gateway.control.resolve(BUCKET).await?;
                 let checks = BodyChecks {

@@ -10,6 +10,7 @@
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults affect.
 
 use super::world::World;
+use crate::history::{Outcome, State, Write};
 use hayloft_gateway::data::DomainError;
 use std::time::Duration;
 
@@ -59,12 +60,7 @@ pub(super) fn check_request(
         );
         // If an object is overwritten during a read, its blocks may be deleted once `block_grace` has passed.
         let may_be_gone = operation == "get's body" && took > world.knobs.workers.block_grace;
-        // So may those of a put whose earlier attempt was overwritten. That is an `AmbiguousConflict` only if every replica answers.
-        let is_overwritten_put = operation == "put"
-            && took > world.knobs.workers.block_grace
-            && error.to_string().matches("is not stored on this node").count() >= 2;
         !is_load_error
-            && !is_overwritten_put
             && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))
     });
     if let Some(error) = failed {
@@ -75,5 +71,56 @@ pub(super) fn check_request(
         world.fail_run(format!(
             "{operation} through gateway {gateway} took {took:.1?} though a quorum is healthy (bound {bound:?})"
         ));
+    }
+}
+
+/// Whether `error` is that of a put whose blocks were collected before its retry, because another write replaced its first attempt. The gateway
+/// reports this as `AmbiguousConflict` if all replicas reply, and as `Unavailable` if one is down, since that one might have the blocks.
+///
+/// `writes` are those of the put's key, in which `put` identifies it. Blocks unreferenced before `grace_cutoff` may have been collected.
+pub(super) fn is_overwritten_put(
+    error: &DomainError,
+    put: State,
+    writes: &[Write],
+    grace_cutoff: Duration,
+) -> bool {
+    let Some(own) = writes.iter().find(|write| write.state == put) else { return false };
+    let may_have_replaced_it = |other: &Write| {
+        other != own
+            && other.outcome != Outcome::Refused
+            && other.end.is_none_or(|end| end > own.start)
+            && other.start.max(own.start) < grace_cutoff
+    };
+    // The replies of the nodes are available only as text.
+    error.to_string().matches("is not stored on this node").count() >= 2
+        && writes.iter().any(may_have_replaced_it)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_gateway::data::store::StoreError;
+
+    #[test]
+    fn missing_blocks_excuse_a_put_only_after_a_concurrent_write_and_the_grace_period() {
+        let at = Duration::from_secs;
+        let put = State::Present { generation: 1, len: 1 };
+        let own = Write { state: put, start: at(10), end: None, outcome: Outcome::Unknown };
+        let other = Write { state: State::Absent, start: at(11), end: Some(at(12)), outcome: Outcome::Acked };
+        let is_excused = |missing: usize, writes: &[Write]| {
+            let error = StoreError::Unavailable("block 00 is not stored on this node; ".repeat(missing));
+            is_overwritten_put(&error.into(), put, writes, at(20))
+        };
+        assert!(is_excused(2, &[own, other]));
+        assert!(is_excused(2, &[own, Write { start: at(1), end: None, outcome: Outcome::Unknown, ..other }]));
+        assert!(!is_excused(1, &[own, other]), "only one replica lacks the block");
+        assert!(!is_excused(2, &[own]), "there is no other write");
+        for harmless in [
+            Write { start: at(1), end: Some(at(9)), ..other },
+            Write { start: at(21), end: Some(at(22)), ..other },
+            Write { outcome: Outcome::Refused, ..other },
+        ] {
+            assert!(!is_excused(2, &[own, harmless]), "{harmless:?}");
+        }
     }
 }
