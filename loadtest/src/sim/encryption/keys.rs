@@ -220,3 +220,38 @@ async fn abort_uploads(daemon: RunningGateway) -> Result<(), DomainError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::knobs::Knobs;
+    use crate::sim::options::{Encryption, Members};
+    use crate::sim::quiet::{MINUTE, QuietCluster};
+    use crate::sim::regressions::wait_until;
+
+    #[test]
+    fn a_node_restored_from_its_mirror_replaces_rows_of_retired_keys_before_it_serves_them() {
+        let change = |knobs: &mut Knobs| {
+            (knobs.members.kind, knobs.victims) = (Members::Roster, None);
+            (knobs.encryption.mode, knobs.workers.recovery_points) = (Encryption::On, Some(true));
+        };
+        QuietCluster::with(change).run(|ctx| async move {
+            let world = &ctx.world;
+            assert!(ctx.put("t", 0, "key", 100, 0).await);
+            tokio::time::sleep(2 * MINUTE).await;
+            // Keep the re-encrypted rows out of the mirror.
+            world.disk(0, 0).fail_syncs(1000);
+            let generation = publish(&ctx, &mut world.rng("key change")).await;
+            let is_retired = || final_generation(world) == Some(generation);
+            wait_until("the old keys are retired", COMPLETION_TIMEOUT, is_retired).await;
+            world.crash(0, true, 0);
+            world.disk(0, 0).fail_syncs(0);
+            world.metadata(0).wipe();
+            world.start(0);
+            let has_old_rows =
+                || !inspect::rows_of_other_generations(world, generation, false).unwrap().is_empty();
+            wait_until("the node has restored old rows", MINUTE, has_old_rows).await;
+            check_no_old_rows(world, generation).await.unwrap();
+        });
+    }
+}
