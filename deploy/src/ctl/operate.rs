@@ -390,7 +390,8 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
                     ]);
                 }
             }
-            let text = table.or_if_empty("No blocks have resync errors.\n");
+            let scope = if responses.error.is_empty() { "" } else { " on the nodes that answered" };
+            let text = table.or_if_empty(&format!("No blocks have resync errors{scope}.\n"));
             Ok(report(json, text, &responses.error))
         }
         BlockCommand::Info { hash, on } => {

@@ -197,23 +197,27 @@ async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSe
     }
 }
 
+/// A node's problems. If a node is down, "replica unreachable" findings are excluded: they only mean that the verification is incomplete.
+fn problems_of<'a>(
+    findings: &'a Verification,
+    responses: &PerNode<Verification>,
+) -> impl Iterator<Item = (&'a String, &'a u64)> {
+    findings.wrong.iter().filter(|(kind, _)| responses.error.is_empty() || *kind != REPLICA_UNREACHABLE)
+}
+
 /// The number of each kind of problem. Several nodes report the same lost block, so those counts are not added.
 fn problems_by_kind(responses: &PerNode<Verification>) -> BTreeMap<&str, u64> {
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
-    for (kind, count) in responses.success.values().flat_map(|findings| &findings.wrong) {
+    for (kind, count) in responses.success.values().flat_map(|findings| problems_of(findings, responses)) {
         let total = kinds.entry(kind.as_str()).or_default();
         *total = if kind == LOST_BLOCK { (*total).max(*count) } else { *total + *count };
     }
     kinds
 }
 
-/// Counts the problems. If a node is down, "replica unreachable" findings are excluded: they only mean that the verification is incomplete.
 fn count_problems(responses: &PerNode<Verification>) -> u64 {
     let mut kinds = problems_by_kind(responses);
     kinds.remove(LOSS_LIST_TRUNCATED);
-    if !responses.error.is_empty() {
-        kinds.remove(REPLICA_UNREACHABLE);
-    }
     kinds.values().sum()
 }
 
@@ -337,7 +341,7 @@ fn findings_table(responses: &PerNode<Verification>) -> String {
             findings.references.to_string(),
             findings.blocks.to_string(),
             human_size(findings.block_bytes),
-            findings.wrong.values().sum::<u64>().to_string(),
+            problems_of(findings, responses).map(|(_, count)| count).sum::<u64>().to_string(),
             pending_items(findings).to_string(),
         ]);
         for (kind, count) in &findings.pending {
@@ -424,6 +428,8 @@ mod tests {
         assert_eq!(count_problems(&responses), 1);
         responses.error.insert(NodeId([2; 32]), "peer unreachable".into());
         assert_eq!(count_problems(&responses), 0);
+        let table = findings_table(&responses);
+        assert!(table.split_whitespace().rev().take(2).eq(["0", "0"]), "{table}");
     }
 
     #[test]
