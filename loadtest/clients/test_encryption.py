@@ -150,6 +150,30 @@ def test_a_gateway_gets_the_keys_and_its_removal_rotates_them(new: NewMachine) -
     assert "accept plaintext again" in text(paris.run("events"))
 
 
+def test_commands_lead_to_readmitting_metadata_from_before_a_rotation(new: NewMachine) -> None:
+    paris, marked = new("paris"), Marked()
+    paris.init(*CAPACITY)
+    assert "There are no buckets" in text(paris.run("bucket", "list"))
+    gateways, key = Gateways(paris), ["--recovery-key-file", paris.recovery_key]
+    marked.write(gateways)
+    paris.ctl("meta", "snapshot")
+    assert "meta snapshot" in text(paris.run("rotate", "--yes", *key))
+    paris.stop()
+    meta = paris.dir / "var/lib/hayloft/meta"
+    (meta / "db").rename(meta / "db.broken")
+    shutil.copytree(max((meta / "snapshots").iterdir()) / "db", meta / "db")
+    text(hayloft("storage", "--config", paris.config("storage"), "rebuild-index"))
+    paris.start()
+    assert "restored to its state of 20" in paris.log("storage").read_text()
+
+    wait_for(lambda: "No readable entries" in paris.run("bucket", "list").stdout)
+    wait_for(lambda: "No readable entries" in paris.run("key", "list").stdout)
+    wait_for(lambda: "`hayloft encryption` says what to do" in paris.run("bucket", "create", "marked").stderr)
+    assert "rotate --readmit" in text(paris.run("encryption"))
+    paris.ctl("rotate", "--readmit", "--yes", *key)
+    marked.check(gateways)
+
+
 def write_versions(s3: Any) -> None:
     s3.create_bucket(Bucket="archive", ObjectLockEnabledForBucket=True)
     lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": released_0_2.FAR_FUTURE}

@@ -44,6 +44,7 @@ use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
+use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::file::remove_world_access;
 use hayloft_common::id::{ClusterId, NodeId};
@@ -160,10 +161,9 @@ pub async fn start_wrapped(
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
     let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
     if let Some(reason) = snapshot::untrusted_reason(&*engine)? {
-        let is_timestamp = reason.bytes().all(|b| b.is_ascii_digit());
-        let reason = if is_timestamp {
+        let reason = if let Ok(taken_ms) = reason.parse() {
             recovery.discard();
-            format!("a snapshot taken at Unix time {reason} ms was restored")
+            format!("the metadata was restored to its state of {}", write_iso(taken_ms))
         } else {
             reason
         };

@@ -2,6 +2,7 @@
 
 use super::bucket_key;
 use super::bucket_text::{report, show_list};
+use super::encryption::explain_empty_list;
 use super::feed::{self, FeedOptions, NotifyOptions};
 use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
 use super::origin::{self, ExportOptions, OriginCommand};
@@ -287,7 +288,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::List => {
             let query = [("sizes", "true"), ("access", "true")];
             let (json, buckets) = client.get_as::<Vec<_>>(Endpoint::ListBuckets, &query).await?;
-            Ok(Report::new(json, show_list(&buckets)))
+            Ok(explain_empty_list(client, Report::new(json, show_list(&buckets))).await)
         }
         BucketCommand::Info { bucket } => Ok(report(find_bucket_access(client, bucket).await?)),
         BucketCommand::Snapshot(options) => snapshot::run(client, options).await,

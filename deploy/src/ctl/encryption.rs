@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RECHECK_TIME: Duration = Duration::from_secs(10);
 const BACKGROUND_HINT: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
+const REJECTED_ENTRIES: &str = "No readable entries: the gateway has rejected some metadata. Run `hayloft encryption` before you create anything.\n";
+const AFTER_ROTATION: &str = "\nIf you keep metadata snapshots, take a new one after the rotation with `hayloft meta snapshot`. Older ones use retired keys.\n";
 const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes can read secrets and forge rights. So afterwards:\n\
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
     - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
@@ -98,6 +100,18 @@ pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Resu
     }
     let is_conversion = response.info.status.state == EncryptionState::Converting;
     Ok(with_conversion_advice(wait(client, response).await?, is_conversion))
+}
+
+/// Replaces the text of an empty list if the gateway has recently rejected rows. Lists omit such rows, so the entries may still exist.
+pub(super) async fn explain_empty_list(client: &Client, mut report: Report) -> Report {
+    // Ignore a failure, because the token may be allowed to list but not to read the encryption state.
+    if report.json.as_array().is_some_and(Vec::is_empty)
+        && let Ok(response) = Response::get(client).await
+        && response.info.rejections.iter().any(|rows| rows.is_recent)
+    {
+        report.text = REJECTED_ENTRIES.into();
+    }
+    report
 }
 
 /// Whether `encrypt` has to start a new key generation. `readmit` reopens an encrypted cluster to plaintext rows, after a restore.
@@ -194,7 +208,7 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
     let recipients = start_generation(client, signer, confirmed_state, oldest).await?;
     let report = report_or_wait(client, options).await?;
-    Ok(Report { text: recipients + &report.text, ..report })
+    Ok(Report { text: recipients + &report.text + AFTER_ROTATION, ..report })
 }
 
 /// Signs and publishes a new key generation. `confirmed_state` is the key state at the time that the user confirmed the change. Returns

@@ -1,5 +1,6 @@
 //! `hayloft key`: creates, imports, shows, changes and deletes access keys.
 
+use super::encryption::explain_empty_list;
 use super::find::{confirm, find_exact_key, find_key, key_label};
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights, warn};
 use super::table::Table;
@@ -97,7 +98,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
     match command {
         KeyCommand::List => {
             let (json, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await?;
-            Ok(Report::new(json, show_list(&keys)))
+            Ok(explain_empty_list(client, Report::new(json, show_list(&keys))).await)
         }
         KeyCommand::Info { key, show_secret } => {
             let extra_query =

@@ -73,7 +73,9 @@ pub(super) fn to_store_error<R>(error: QuorumError<R>) -> StoreError {
     if let QuorumError::NoQuorum { errors, .. } = &error {
         let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
         if !errors.is_empty() && errors.iter().all(|error| error.1.is_bad_copy() || is_rejected(error)) {
-            return StoreError::Damaged(error.to_string());
+            let advice =
+                if errors.iter().any(is_rejected) { "; `hayloft encryption` says what to do" } else { "" };
+            return StoreError::Damaged(format!("{error}{advice}"));
         }
         if errors.iter().any(code(RemoteCode::Conflict)) {
             return StoreError::Conflict(error.to_string());

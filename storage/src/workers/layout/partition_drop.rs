@@ -189,9 +189,9 @@ impl PartitionDrop {
         }
         let (mut complete, replicated): (Vec<Partition>, Vec<Partition>) =
             batch.iter().partition(|partition| pull::other_sources(node, layout, **partition).0.is_empty());
-        for partition in &complete {
+        if !complete.is_empty() {
             tracing::warn!(
-                partition = partition.0,
+                partitions = complete.len(),
                 "no other node has a copy: keeping the local rows, which may be outdated"
             );
         }
