@@ -3,8 +3,9 @@
 //! Every write has a unique generation. The object's metadata records the generation and identifies the content, so that a reader can check every
 //! byte (a copy has a new generation, but its source's content). A request runs as a task of its gateway, so a crash makes its outcome unknown.
 
+pub(super) use super::call::Failure;
+use super::call::call_gateway;
 use super::content::{ContentSpec, body, read};
-pub(super) use super::failure::Failure;
 use super::feed::{Intent, Journal};
 use super::knobs::rng;
 use super::liveness;
@@ -30,35 +31,6 @@ use std::time::Duration;
 pub(super) const CONTENDED: &str = "cas/";
 /// The bucket of the workloads.
 pub(super) const BUCKET: &str = "simulated";
-/// A client gives up on a request after this long, as HTTP clients do.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// Runs `work` as a task of a gateway, and aborts it after [`REQUEST_TIMEOUT`] plus `extra_time`.
-pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
-    world: &World,
-    gateway: usize,
-    extra_time: Duration,
-    work: impl FnOnce(RunningGateway) -> F,
-) -> Result<T, Failure> {
-    let Some(daemon) = world.running_gateway(gateway) else {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        return Err(Failure::Down);
-    };
-    let (done, result) = tokio::sync::oneshot::channel();
-    let work = Box::pin(work(daemon.clone()));
-    let task = daemon.env.spawn("request", async move {
-        // A client that timed out has dropped the receiver.
-        let _ = done.send(work.await);
-    });
-    match tokio::time::timeout(REQUEST_TIMEOUT + extra_time, result).await {
-        Ok(Ok(result)) => Ok(result),
-        Ok(Err(_)) => Err(Failure::Lost),
-        Err(_) => {
-            task.abort();
-            Err(Failure::Lost)
-        }
-    }
-}
 
 /// The handle through which simulated clients send requests and record their results. Cheap to clone.
 #[derive(Clone)]

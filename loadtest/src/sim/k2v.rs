@@ -4,7 +4,8 @@
 //! Every value is a unique number that identifies its write. Requests call `proto::quorum::k2v` directly, as tasks of a gateway, so they are aborted
 //! when it crashes.
 
-use super::clients::{BUCKET, Failure, call_gateway};
+use super::call::{Failure, call_gateway};
+use super::clients::BUCKET;
 use super::knobs::{pick, rng};
 use super::liveness;
 use super::options::Bug;

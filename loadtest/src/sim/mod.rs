@@ -16,6 +16,7 @@ mod admin;
 mod archive;
 #[cfg(test)]
 mod bridged;
+mod call;
 mod clients;
 mod command;
 mod commands;
@@ -23,7 +24,6 @@ mod contend;
 mod content;
 mod coverage;
 mod encryption;
-mod failure;
 mod faults;
 mod feed;
 mod forge;

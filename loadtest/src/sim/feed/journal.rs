@@ -2,7 +2,7 @@
 
 use super::check::Write;
 use crate::history::Outcome;
-use crate::sim::failure::Failure;
+use crate::sim::call::Failure;
 use crate::sim::world::World;
 use futures::future::{BoxFuture, Either};
 use hayloft_common::schema::feed::{Cause, ChangeKind};
