@@ -18,6 +18,22 @@ async fn a_node_catches_up_after_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_catches_up_however_briefly_it_was_full() {
+    let nodes = TestCluster::with_three_members(3, 3).await;
+    nodes.until_stable(1).await;
+    let space = nodes.node(2).blocks.store.space_limit();
+    // Several rounds, because a comparison that runs for another reason would repair one of them.
+    for first in [0, 3, 6, 9] {
+        space.update(Some(0), 0, 0);
+        nodes.write(0, first..first + 3).await;
+        assert!(rows_of(nodes.node(2)) < rows_of(nodes.node(0)), "the full node refuses the writes");
+        space.update(None, 0, 0);
+        nodes.until_converged().await;
+    }
+    nodes.check_holders_have(0..12);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_leaf_index_is_rebuilt_and_used_to_sync_after_an_outage() {
     let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;

@@ -16,20 +16,30 @@ pub struct SpaceLimit {
     limit: AtomicU64,
     blocks: AtomicU64,
     metadata: AtomicU64,
+    recoveries: AtomicU64,
 }
 
 impl Default for SpaceLimit {
     fn default() -> Self {
-        Self { limit: UNLIMITED.into(), blocks: 0.into(), metadata: 0.into() }
+        Self { limit: UNLIMITED.into(), blocks: 0.into(), metadata: 0.into(), recoveries: 0.into() }
     }
 }
 
 impl SpaceLimit {
     /// Sets the limit and the measured usage, in bytes.
     pub fn update(&self, limit: Option<u64>, blocks: u64, metadata: u64) {
+        let was_reached = self.is_reached();
         self.blocks.store(blocks, Relaxed);
         self.metadata.store(metadata, Relaxed);
         self.limit.store(limit.unwrap_or(UNLIMITED), Relaxed);
+        if was_reached && !self.is_reached() {
+            self.recoveries.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// How often usage has fallen back below the limit. Polling [`Self::is_reached`] instead would miss a short period at the limit.
+    pub(crate) fn recoveries(&self) -> u64 {
+        self.recoveries.load(Relaxed)
     }
 
     pub fn limit(&self) -> Option<u64> {
@@ -86,5 +96,20 @@ mod tests {
         assert_eq!((0..100).filter(|_| space.claim_rows(10)).count(), 2);
         space.update(Some(1000), 500, 60);
         assert!(space.claim_block(100) && space.claim_rows(10));
+    }
+
+    #[test]
+    fn every_return_below_the_limit_is_counted_once() {
+        for (limit, measured, expected) in
+            [(Some(100), 100, 0), (Some(100), 99, 1), (Some(101), 100, 1), (None, 100, 1)]
+        {
+            let space = SpaceLimit::default();
+            space.update(Some(100), 0, 0);
+            assert!(space.claim_block(100));
+            for _ in 0..2 {
+                space.update(limit, measured, 0);
+                assert_eq!(space.recoveries(), expected, "{measured} of {limit:?}");
+            }
+        }
     }
 }

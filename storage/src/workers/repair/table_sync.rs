@@ -50,8 +50,8 @@ struct Peers {
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
     interruptions: u64,
-    /// Whether the machine's space limit was reached in the last step.
-    was_full: bool,
+    /// How often the machine had fallen back below its space limit, as of the last step.
+    space_recoveries: u64,
 }
 
 /// When to compare with a peer, and the progress of the current comparison.
@@ -109,8 +109,8 @@ impl Peers {
 
     /// Returns whether this node has just dropped below its space limit. It refused writes while it was full, so it must catch up as after an
     /// outage.
-    fn has_regained_space(&mut self, is_full: bool) -> bool {
-        let has_regained = std::mem::replace(&mut self.was_full, is_full) && !is_full;
+    fn has_regained_space(&mut self, recoveries: u64) -> bool {
+        let has_regained = std::mem::replace(&mut self.space_recoveries, recoveries) != recoveries;
         for peer in self.peers.values_mut().filter(|_| has_regained) {
             peer.is_compared = false;
         }
@@ -187,7 +187,7 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            let has_regained_space = peers.has_regained_space(node.blocks.store.space_limit().is_reached());
+            let has_regained_space = peers.has_regained_space(node.blocks.store.space_limit().recoveries());
             let are_all_due = background.sync.take_compare_request() || was_interrupted || has_regained_space;
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
