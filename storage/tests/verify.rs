@@ -1,6 +1,6 @@
 //! Verification finds each kind of inconsistency among many consistent rows, whether or not a node holds both ends of a reference.
 
-use crate::support::{TestCluster, keys, object, object_of, owner, retry, version};
+use crate::support::{TestCluster, keys, object, object_of, owner, reference, retry, version};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
 use hayloft_storage::meta::{Batch, Space};
@@ -80,4 +80,28 @@ async fn nodes_that_hold_all_partitions_find_every_inconsistency() {
 #[tokio::test]
 async fn nodes_that_hold_different_partitions_find_every_inconsistency() {
     finds_every_inconsistency(1).await;
+}
+
+#[tokio::test]
+async fn a_block_that_exists_nowhere_is_lost_only_while_an_object_needs_it() {
+    const LOST: &str = "block without a good copy on any node";
+    let cluster = TestCluster::with_three_members(3, 3).await;
+    cluster.until_stable(1).await;
+    let hash = Hash::of(b"never stored");
+    cluster.put(&[reference(hash, version(1), &owner("key"))]).await;
+    retry("every node has searched for the block", async || {
+        cluster.machines.iter().all(|machine| machine.background().block_work.lost().contains(&hash))
+    })
+    .await;
+    let uncommitted = findings(&cluster).await;
+    assert!(uncommitted.contains_key("reference of an uncommitted version"), "{uncommitted:?}");
+    for machine in &cluster.machines {
+        assert_eq!(machine.background().verification.findings().wrong, BTreeMap::new());
+    }
+
+    cluster.put(&[object("key", 10, version(1), vec![BlockEntry { hash, len: 1, key: None }])]).await;
+    assert_eq!(findings(&cluster).await.get(LOST), Some(&3));
+
+    cluster.put(&[object("key", 20, version(2), Vec::new())]).await;
+    assert_eq!(findings(&cluster).await.get(LOST), None, "the object was overwritten");
 }

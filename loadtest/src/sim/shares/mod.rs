@@ -20,7 +20,6 @@ use super::knobs::{Loss, ShareKnobs};
 use super::settle;
 use super::world::World;
 use client::Client;
-use hayloft_common::hash::Hash;
 use hayloft_storage::workers::repair::{scrub, verify};
 use monitor::Event;
 use std::time::Duration;
@@ -105,7 +104,7 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     monitor.check_all();
     // Allow retries here too, because a gateway may still be reconnecting to a node that has restarted.
     reader.read_all(1, READ_TIMEOUT).await;
-    verify_nodes(monitor).await;
+    verify_nodes(world).await;
 }
 
 /// Waits until all nodes serve their partitions. Comparing rows is not enough: a node with restored metadata may have every row, but serves only
@@ -136,12 +135,8 @@ async fn start_scrub(monitor: &Monitor) {
     }
 }
 
-/// Runs each node's built-in verification. It may report only the missing blocks of failed writes.
-async fn verify_nodes(monitor: &Monitor) {
-    let world = monitor.world();
-    let expected_missing: Vec<String> =
-        monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();
-    let is_expected = |sample: &&String| expected_missing.iter().any(|block| sample.contains(block));
+/// Runs each node's built-in verification, which must find no problem.
+async fn verify_nodes(world: &World) {
     let nodes: Vec<_> =
         world.storage_hosts().filter_map(|host| Some((host, world.background(host)?))).collect();
     for (_, background) in &nodes {
@@ -155,9 +150,7 @@ async fn verify_nodes(monitor: &Monitor) {
         let findings = background.verification.findings();
         if findings.running {
             world.fail_run(format!("verify does not finish on {}", world.name(host)));
-        } else if findings.wrong.values().sum::<u64>()
-            > findings.samples.iter().filter(is_expected).count() as u64
-        {
+        } else if !findings.wrong.is_empty() {
             world.fail_run(format!("verify on {} reports {:?}", world.name(host), findings.samples));
         }
     }

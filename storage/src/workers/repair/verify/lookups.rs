@@ -277,7 +277,8 @@ async fn reference_has_block(
     if held.covers(target.await?) {
         return Ok(None);
     }
-    if lost.contains(&block) {
+    // A failed write can leave references to blocks that exist nowhere. No object needs those.
+    if lost.contains(&block) && is_version_live(node, &reference.owner, reference.version).await? {
         return Ok(Some((LOST_BLOCK, describe(reference), Verdict::Problem)));
     }
     let queued = is_queued_here(node, &Work::CheckBlock { block }, &block.0).await?;
