@@ -92,6 +92,7 @@ def test_the_recovery_key_alone_reads_everything(new: NewMachine) -> None:
     refused(spare.run("rotate", "--yes", "--recovery-key-file", stranger.recovery_key), "another cluster")
     said = text(spare.run("remove", "paris", "--yes", "--recovery-key-file", paris.recovery_key))
     assert "rotated to generation 2" in said and generations(spare) == ("rotating", 1, 2)
+    assert "hayloft meta snapshot" in said
     for command in printed_commands(said):
         spare.ctl(*shlex.split(command)[1:])
     wait_for(lambda: generations(spare) == ("on", 2, 2), CHANGE_TIMEOUT)

@@ -30,7 +30,7 @@ const RECHECK_TIME: Duration = Duration::from_secs(10);
 const BACKGROUND_HINT: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
 const REJECTED_ENTRIES: &str = "No readable entries: the gateway has rejected some metadata. Run `hayloft encryption` before you create anything.\n";
-const AFTER_ROTATION: &str = "\nIf you keep metadata snapshots, take a new one after the rotation with `hayloft meta snapshot`. Older ones use retired keys.\n";
+pub(super) const AFTER_ROTATION: &str = "If you keep metadata snapshots, take a new one after the rotation with `hayloft meta snapshot`. Older ones use retired keys.";
 const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes can read secrets and forge rights. So afterwards:\n\
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
     - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
@@ -208,7 +208,7 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
     let recipients = start_generation(client, signer, confirmed_state, oldest).await?;
     let report = report_or_wait(client, options).await?;
-    Ok(Report { text: recipients + &report.text + AFTER_ROTATION, ..report })
+    Ok(Report { text: format!("{recipients}{}\n{AFTER_ROTATION}\n", report.text), ..report })
 }
 
 /// Signs and publishes a new key generation. `confirmed_state` is the key state at the time that the user confirmed the change. Returns

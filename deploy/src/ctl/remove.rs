@@ -3,6 +3,7 @@
 //! A removed gateway may be compromised. One signed change therefore revokes it, rotates the encryption keys, and pauses the configuration
 //! that it could have tampered with until the operator has run `hayloft review`.
 
+use super::encryption::AFTER_ROTATION;
 use super::find::confirm;
 use super::report::{Report, show_steps, warn};
 use super::review;
@@ -186,7 +187,9 @@ fn show_review(removed: &RemovedMachine) -> String {
 /// Describes the data and secrets that a removed machine still holds, and what the operator should do.
 fn describe_exposure(removed: &RemovedMachine) -> String {
     if let Some(generation) = removed.new_generation {
-        return format!("The keys are rotated to generation {generation}, so it cannot decrypt new data.");
+        return format!(
+            "The keys are rotated to generation {generation}, so it cannot decrypt new data. {AFTER_ROTATION}"
+        );
     }
     let text = if removed.encryption.has_plaintext() {
         "Unless it was only a bridge, it keeps the data and secrets on its disks: if you do not trust its host, replace the access \
