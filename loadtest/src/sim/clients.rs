@@ -7,7 +7,6 @@ pub(super) use super::call::Failure;
 use super::call::call_gateway;
 use super::content::{ContentSpec, body, read};
 use super::feed::{Intent, Journal};
-use super::knobs::rng;
 use super::liveness;
 use super::world::{RunningGateway, World};
 use crate::check::{self, Fault, Violation};
@@ -401,20 +400,6 @@ impl SimContext {
         let created = created.await;
         self.count("create upload", &created);
         created.ok()
-    }
-
-    /// Runs every kind of write once through a gateway, on separate keys. Returns the names of those that failed.
-    pub(super) async fn probe_all_writes(&self, gateway: usize) -> Vec<&'static str> {
-        let (block, inline) = (self.world.knobs.size_unit(), self.world.knobs.domain.inline_max as u64);
-        let random = &mut rng(self.world.seed(), "every write");
-        let mut failed = Vec::new();
-        let mut check = |name, succeeded: bool| failed.extend((!succeeded).then_some(name));
-        check("put of a small object", self.put("t", gateway, "probe/small", inline, 0).await);
-        check("put of blocks", self.put("t", gateway, "probe/blocks", 9 * block + 1, 0).await);
-        check("multipart upload", self.multipart("t", random, "probe/parts", 3 * block).await);
-        check("copy", self.copy("t", gateway, "probe/blocks", "probe/copy").await);
-        check("delete", self.delete("t", gateway, "probe/parts", false).await);
-        failed
     }
 
     pub(super) async fn part(

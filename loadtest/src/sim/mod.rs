@@ -48,6 +48,7 @@ mod net;
 mod operator;
 mod options;
 mod points;
+mod probe;
 #[cfg(test)]
 mod quiet;
 #[cfg(test)]

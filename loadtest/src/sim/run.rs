@@ -12,7 +12,7 @@ use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
 use super::world::{HostStatus, RunningGateway, World};
 use super::{
-    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
+    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points, probe,
     row_monitor, settle, shares, transfers, workload,
 };
 use crate::check;
@@ -323,7 +323,7 @@ pub(super) async fn check_quiescent(ctx: &SimContext) {
     let world = &ctx.world;
     world.log.event(FAULT, "the cluster is quiescent");
     for gateway in 0..world.knobs.gateways.len() {
-        for failed in ctx.probe_all_writes(gateway).await {
+        for failed in probe::failed_writes(ctx, gateway).await {
             world.fail_run(format!("gateway {gateway}: {failed} failed on a quiescent cluster"));
         }
         for key in ctx.history.snapshot().keys() {
