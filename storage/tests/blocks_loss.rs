@@ -4,6 +4,7 @@ use futures::future::join_all;
 use hayloft_common::env::Env;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{BlockConfig, BlockIndex, DiskConfig, MemoryIndex};
+use std::path::Path;
 
 #[tokio::test]
 async fn truncated_blocks_of_any_size_are_absent_even_after_further_appends() {
@@ -27,6 +28,30 @@ async fn truncated_blocks_of_any_size_are_absent_even_after_further_appends() {
     put(&store, &index, 6, 100).await;
     // The file system may round the hole inwards, which hides it from the blocks at its ends.
     assert!(present(0) && !(2..5).any(present));
+}
+
+#[tokio::test]
+async fn segments_damaged_while_the_store_was_closed_are_detected_and_not_appended_to() {
+    let intact: fn(&Path) = |_| {};
+    let delete: fn(&Path) = |path| std::fs::remove_file(path).unwrap();
+    let truncate: fn(&Path) =
+        |path| std::fs::File::options().write(true).open(path).unwrap().set_len(9000).unwrap();
+    for (damage, losses) in [(intact, 0), (delete, 1), (truncate, 1)] {
+        let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
+        let open = || {
+            open_store(vec![DiskConfig::path(dir.path())], IDENTITY, without_reserve(), Env::real(), &index)
+                .unwrap()
+        };
+        let store = open();
+        let block = put(&store, &index, 0, 17_000).await;
+        store.close();
+        drop(store);
+        damage(&dir.path().join(segment_path(1)));
+        let store = open();
+        assert_eq!(store.file_losses(), losses);
+        put(&store, &index, 1, 20_000).await;
+        assert_eq!(store.is_present(&block, &index.get(&block).unwrap()).unwrap(), losses == 0);
+    }
 }
 
 #[tokio::test]

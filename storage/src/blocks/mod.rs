@@ -93,8 +93,8 @@ struct Inner {
     config: Arc<BlockConfig>,
     identity: Identity,
     disks: RwLock<Disks>,
-    /// How many times a partly deleted directory has been reopened under its old disk id.
-    reopened: AtomicU64,
+    /// See [`BlockStore::file_losses`].
+    file_losses: AtomicU64,
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
     counted: AtomicBool,
@@ -150,7 +150,7 @@ impl BlockStore {
             }
         }
         let disks = RwLock::new(Disks { volumes, absent });
-        let reopened = AtomicU64::new(0);
+        let file_losses = AtomicU64::new(0);
         let unreadable = Mutex::default();
         let counted = AtomicBool::new(false);
         let metrics = OnceLock::new();
@@ -159,7 +159,7 @@ impl BlockStore {
             config,
             identity,
             disks,
-            reopened,
+            file_losses,
             unreadable,
             counted,
             is_retaining: AtomicBool::new(false),
@@ -187,14 +187,33 @@ impl BlockStore {
     }
 
     /// Computes disk usage from `index`, which must be the index as it was when the store was opened.
-    /// [`BlockStore::entry_changed`] may run concurrently. Call this once. Blocks its thread.
+    /// [`BlockStore::entry_changed`] may run concurrently. Also detects segments that were deleted or truncated while the store was closed.
+    /// Call this once. Blocks its thread.
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
+        let mut short_segments: BTreeMap<DiskId, BTreeSet<u32>> = BTreeMap::new();
         index.for_each(&mut |_, location| {
-            if let Some(volume) = volumes.get(&location.disk) {
-                volume.usage.lock().add(&location);
+            let Some(volume) = volumes.get(&location.disk) else { return };
+            let short_segment = {
+                let mut usage = volume.usage.lock();
+                usage.add(&location);
+                usage.segment_too_short_for(&location)
+            };
+            if let Some(segment) = short_segment.filter(|_| volume.health().accepts_reads())
+                && short_segments.entry(volume.id).or_default().insert(segment)
+            {
+                volume.retire_segment(segment);
             }
         });
+        for (disk, segments) in short_segments {
+            let (disk, segments) = (&volumes[&disk].name, segments.len());
+            tracing::error!(
+                disk,
+                segments,
+                "segment files are missing or truncated; fetching their blocks from other nodes"
+            );
+            self.0.file_losses.fetch_add(1, Ordering::Relaxed);
+        }
         index.for_each_retained(&mut |location| {
             if let Some(volume) = volumes.get(&location.disk) {
                 volume.usage.lock().change_retained(&location, 1);

@@ -237,6 +237,12 @@ impl PackWriter {
         self.current.take_if(|current| current.segment == segment);
     }
 
+    /// Closes a deleted or truncated segment and skips its number. New records there would make the lost ones look present.
+    pub(super) fn retire_segment(&mut self, segment: u32) {
+        self.close_segment(segment);
+        self.next = self.next.max(segment.saturating_add(1));
+    }
+
     /// Appends a batch, which is durable on success unless `fsync` is off. Blocks the calling thread.
     pub(super) fn append<T>(
         &mut self,

@@ -81,6 +81,13 @@ impl Usage {
         self.segments.get(&segment).map(|usage| usage.file_bytes)
     }
 
+    /// The segment of a packed record, if its file is missing or ends before the record does.
+    pub(super) fn segment_too_short_for(&self, location: &Location) -> Option<u32> {
+        let DiskAddress::Packed { segment, offset } = location.place else { return None };
+        let end = u64::from(offset) + HEADER as u64 + u64::from(location.len);
+        self.file_bytes_of(segment).is_none_or(|bytes| end > bytes).then_some(segment)
+    }
+
     pub(super) fn forget_segment(&mut self, segment: u32) {
         if let Some(Segment { file_bytes, live }) = self.segments.remove(&segment) {
             self.total.file_bytes -= file_bytes;

@@ -491,6 +491,10 @@ impl Volume {
         self.packer.lock().close_segment(segment);
     }
 
+    pub(super) fn retire_segment(&self, segment: u32) {
+        self.packer.lock().retire_segment(segment);
+    }
+
     /// Removes a closed segment that has no live data.
     pub(super) fn remove_segment(&self, segment: u32) -> Result<(), BlockError> {
         self.ensure_deletable()?;
@@ -512,7 +516,7 @@ impl Volume {
             DiskAddress::Plain => self.disk.exists(&plain_path(hash).1),
             DiskAddress::Packed { segment, offset } => {
                 let end = u64::from(offset) + (HEADER + location.len as usize) as u64;
-                if self.usage.lock().file_bytes_of(segment).is_none_or(|bytes| end > bytes) {
+                if self.usage.lock().segment_too_short_for(location).is_some() {
                     return Ok(false);
                 }
                 // Deleting a block leaves a hole, and so does appending to a segment that another program has truncated. Open the segment by

@@ -92,9 +92,9 @@ impl BlockStore {
         readable.map(|volume| volume.id).collect()
     }
 
-    /// How often a partly deleted directory has been reopened under its old disk id. Blocks may be missing after each time.
-    pub fn reopened(&self) -> u64 {
-        self.0.reopened.load(Ordering::Relaxed)
+    /// How often files were found missing on a disk that stays in use: at startup, or when a partly deleted directory was reopened.
+    pub fn file_losses(&self) -> u64 {
+        self.0.file_losses.load(Ordering::Relaxed)
     }
 
     /// Whether any disk is missing, so that [`BlockStore::reopen_missing_disks`] should be called.
@@ -133,7 +133,7 @@ impl BlockStore {
             if let Some(new) = self.0.reopen(&old) {
                 count_usage(&new, index, unindexed, new.id == old.id);
                 if new.id == old.id {
-                    self.0.reopened.fetch_add(1, Ordering::Relaxed);
+                    self.0.file_losses.fetch_add(1, Ordering::Relaxed);
                 }
                 let mut disks = self.0.disks.write();
                 disks.volumes.remove(&old.id);

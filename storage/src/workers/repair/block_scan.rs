@@ -38,8 +38,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct BlockScan {
-    /// The store's count of reopened disks when the last round began.
-    reopened: Mutex<u64>,
+    /// The store's count of file losses when the last round began.
+    file_losses: Mutex<u64>,
     digest: Mutex<Option<(RoundAndEpoch, Arc<Digest>)>>,
 }
 
@@ -103,7 +103,7 @@ impl Worker<Background> for BlockScan {
                 round.disks.extend(disks);
             };
             round = background.block_work.begin_round(node, NAME, now, init).await?;
-            *self.reopened.lock() = node.blocks.store.reopened();
+            *self.file_losses.lock() = node.blocks.store.file_losses();
             report.progress(0, total);
             tracing::info!("block scan started: comparing the index with references and disks");
         }
@@ -128,11 +128,11 @@ fn estimate_entry_count(node: &Node) -> u64 {
 }
 
 impl BlockScan {
-    /// Whether a disk was lost or reopened, so that blocks found by the last or current round may be missing.
+    /// Whether a disk or some of its files were lost, so that blocks found by the last or current round may be missing.
     fn disks_changed(&self, node: &Node, round: &Round) -> bool {
         let current = present_disks(node);
         let lost = round.disks.iter().any(|(disk, state)| *state == PRESENT && !current.contains_key(disk));
-        lost || node.blocks.store.reopened() != *self.reopened.lock()
+        lost || node.blocks.store.file_losses() != *self.file_losses.lock()
     }
 
     /// The digest of references against the block index, computed on first use. Only blocks in its unmatched hash groups need a lookup.
