@@ -162,7 +162,7 @@ def test_three_homes_are_added_and_one_is_removed(paris: Machine, new: NewMachin
     refused(paris.run("remove", "nice", "--yes"), "no quorum", "lyon")
     lyon.start()
     wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
-    refused(paris.run("remove", "nice"), "--yes")
+    refused(paris.run("remove", "nice"), "part of the layout", "--yes")
     commands = printed_commands(text(paris.run("remove", "nice", "--yes")))
     assert commands == ["hayloft layout apply --copies 2", "hayloft layout wait"]
     status = text(paris.run("status"))

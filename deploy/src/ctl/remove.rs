@@ -62,9 +62,10 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         if let Some(warning) = &plan.warning {
             eprintln!("Warning about {name}: {}", printable(warning));
         }
+        plan.next_steps.iter().filter(|_| !options.yes).for_each(|step| warn(&printable(&step.text)));
         let pause = if plan.review.is_some() {
-            ", and pause replication, notifications, alerts, migrations and lifecycle rules until you confirm them. With --pause-clients, \
-             which a stolen gateway calls for, it also locks out all clients"
+            ", and pause replication, notifications, alerts, migrations and lifecycle rules until you confirm them (for a stolen \
+             gateway, add --pause-clients, which also locks out all clients)"
         } else {
             ""
         };

@@ -8,7 +8,7 @@ use crate::admin::health::{
 use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
+use hayloft_proto::admin::{Machine, NextStep, RemoveMachine, RemovedMachine, RosterDelivery};
 use hayloft_proto::machines::{self, FindError, Target};
 use hayloft_proto::roster::trust::TrustError;
 use hayloft_proto::roster::{MemberRole, Roster};
@@ -43,6 +43,13 @@ impl Admin {
             gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
         let (name, mut removed) = (target.name(), self.plan_removal(&roster, &facts, &target));
         if request.dry_run {
+            if node.is_some_and(|node| facts.layout.newest().roles.contains_key(&node)) {
+                let text = format!(
+                    "{name} is part of the layout. After its removal, the cluster lacks what it stores until you apply a new layout, \
+                     which may need a replacement or fewer copies."
+                );
+                removed.next_steps.push(NextStep { text, commands: Vec::new() });
+            }
             if had_gateway_access {
                 removed.review = self.review_for_removal(caller, false).await;
             }
