@@ -10,6 +10,7 @@ import time
 
 import pytest
 import shares
+from botocore.exceptions import ClientError
 from conftest import BIN, Cluster, wait_for
 from shares import CODED, Json, eventually, put
 
@@ -110,6 +111,40 @@ def test_a_purge_deletes_only_lost_data_and_acknowledges_what_it_must_keep(own_c
     wait_until_listed(cluster, [], kept)
     assert s3.head_object(Bucket="vault", Key="locked")["ObjectLockMode"] == "COMPLIANCE"
     assert all(holders(cluster, loss["block"]) == int(is_coded) for loss in cluster.ctl("verify")["acknowledgedLosses"])
+
+
+def restart_without_segments(cluster: Cluster, nodes: list[Json]) -> None:
+    for node in nodes:
+        shares.stop(node, signal.SIGTERM)
+        for segment in pathlib.Path(node["dir"]).rglob("*.seg"):
+            segment.unlink()
+    for node in nodes:
+        shares.bring_back(cluster, node)
+
+
+def test_deleted_segments_are_noticed_at_startup_and_a_purge_covers_a_failed_copy(own_cluster: Cluster) -> None:
+    cluster = shares.start(own_cluster, gateways=1)
+    s3, nodes = cluster.client(), shares.members(cluster)
+    put(s3, "key", SIZE)
+    shares.wait_until_verified(cluster)
+
+    def blocks() -> set[str]:
+        return {record.block.hex() for record in shares.records(nodes[0]) if len(record.payload) >= SIZE}
+
+    wait_for(blocks)
+    [block] = blocks()
+    restart_without_segments(cluster, nodes[:1])
+    wait_for(lambda: block in blocks())
+
+    restart_without_segments(cluster, nodes)
+    wait_until_listed(cluster, ["key"], [])
+    wait_for(lambda: holders(cluster, block) == 0)
+    with pytest.raises(ClientError):
+        s3.copy_object(Bucket="dev", Key="copy", CopySource="dev/key")
+    wait_until_listed(cluster, ["key"], [])
+    assert cluster.ctl("block", "purge", block, "--yes")["objectsDeleted"] == 1
+    wait_for(lambda: not any(cluster.ctl("block", "errors")["success"].values()))
+    wait_until_listed(cluster, [], [])
 
 
 def test_meta_trust_shows_the_loss_before_it_is_confirmed(own_cluster: Cluster) -> None:

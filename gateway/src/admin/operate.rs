@@ -283,7 +283,8 @@ impl Admin {
                 match self.gateway.overlay.purge_version(reference.version, &reference.owner).await {
                     Ok(PurgedVersion::Object) => response.objects_deleted += 1,
                     Ok(PurgedVersion::Upload) => response.uploads_deleted += 1,
-                    Ok(PurgedVersion::Gone) => {}
+                    // A failed write's reference would otherwise delay repairs and layout changes until it expires.
+                    Ok(PurgedVersion::Gone) => self.gateway.objects.acknowledge_loss(reference).await?,
                     Err(DomainError::Locked { .. }) => {
                         locked.insert(reference.version);
                         self.gateway.objects.acknowledge_loss(reference).await?;

@@ -357,7 +357,7 @@ fn findings_table(responses: &PerNode<Verification>) -> String {
     for ((category, kind), count) in kinds {
         let count = match kind {
             DEAD_BYTES => human_size(count),
-            LOST_BLOCK => format!("at least {count}"),
+            LOST_BLOCK => format!("at least {count} (a shared block counts once per object)"),
             _ => count.to_string(),
         };
         // Writing to a String cannot fail.
@@ -396,7 +396,10 @@ mod tests {
         let success = [(NodeId([1; 32]), findings.clone()), (NodeId([2; 32]), findings)].into();
         let responses = PerNode { success, error: BTreeMap::new() };
         assert_eq!(count_problems(&responses), 3);
-        assert!(findings_table(&responses).ends_with("on any node: at least 3\n"));
+        assert!(
+            findings_table(&responses)
+                .ends_with("on any node: at least 3 (a shared block counts once per object)\n")
+        );
         let text = show_lost(
             &TO_RESTORE,
             &lost_objects(&TO_RESTORE, &responses),

@@ -47,7 +47,7 @@ impl Objects {
         Ok(read.await?.0.into_iter().filter(BlockRefRow::is_live).collect())
     }
 
-    /// Records that the block of a version which cannot be deleted is lost. The reference stays live, so nodes keep what they have of
+    /// Records that the block of a protected or uncommitted version is lost. The reference stays live, so nodes keep what they have of
     /// the block.
     pub async fn acknowledge_loss(&self, reference: BlockRefRow) -> Result<(), DomainError> {
         self.rows.write_merge(&BlockRefRow { created_ms: BlockRefRow::LOSS_ACKNOWLEDGED, ..reference }).await
