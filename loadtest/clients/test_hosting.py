@@ -3,6 +3,7 @@
 import os
 import pathlib
 import re
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -113,6 +114,23 @@ def test_a_running_node_catches_up_as_soon_as_it_has_space(homes: Homes) -> None
     assert "no request to withdraw" in on(lyon, "leave", "--cancel").stderr
     paris.ctl("layout", "assign", "lyon", "--capacity", "11M")
     wait_for(lambda: "more than its capacity" in paris.run("layout", "show").stdout)
+
+
+def test_a_running_node_catches_up_as_soon_as_its_disk_is_mounted(homes: Homes) -> None:
+    paris, lyon, nantes = homes
+    on(lyon, "capacity", "100M").check_returncode()
+    s3, data, unmounted = client(paris), nantes.dir / "var/lib/hayloft/data", nantes.dir / "unmounted"
+    # After a crash, the node would wait for the disk's write-ahead records, and catch up for that reason.
+    nantes.daemons["storage"].terminate()
+    nantes.daemons.pop("storage").wait()
+    data.rename(unmounted)
+    nantes.start()
+    wait_for(lambda: paris.nodes_up() == 3)
+    # Let the comparisons that follow a start finish.
+    time.sleep(10)
+    fill(s3, 40, MB // 2)
+    unmounted.rename(data)
+    wait_for(lambda: local(nantes)["space"]["usedBytes"] > 20 * MB, 120)
 
 
 def test_small_objects_count_and_a_full_node_still_deletes(machines: Homes) -> None:

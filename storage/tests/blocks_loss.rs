@@ -4,6 +4,7 @@ use futures::future::join_all;
 use hayloft_common::env::Env;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{BlockConfig, BlockIndex, DiskConfig, MemoryIndex};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 #[tokio::test]
@@ -36,18 +37,31 @@ async fn segments_damaged_while_the_store_was_closed_are_detected_and_not_append
     let delete: fn(&Path) = |path| std::fs::remove_file(path).unwrap();
     let truncate: fn(&Path) =
         |path| std::fs::File::options().write(true).open(path).unwrap().set_len(9000).unwrap();
-    for (damage, losses) in [(intact, 0), (delete, 1), (truncate, 1)] {
+    let cases = [(intact, 0), (delete, 1), (truncate, 1)];
+    for ((damage, losses), is_mounted_late) in
+        cases.into_iter().flat_map(|case| [(case, false), (case, true)])
+    {
         let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
-        let open = || {
-            open_store(vec![DiskConfig::path(dir.path())], IDENTITY, without_reserve(), Env::real(), &index)
-                .unwrap()
+        let (mounted, unmounted) = (dir.path().join("mounted"), dir.path().join("unmounted"));
+        std::fs::create_dir(&mounted).unwrap();
+        let open = |known_id| {
+            let disk = DiskConfig { known_id, ..DiskConfig::path(&mounted) };
+            open_store(vec![disk], IDENTITY, without_reserve(), Env::real(), &index).unwrap()
         };
-        let store = open();
+        let store = open(None);
         let block = put(&store, &index, 0, 17_000).await;
         store.close();
         drop(store);
-        damage(&dir.path().join(segment_path(1)));
-        let store = open();
+        damage(&mounted.join(segment_path(1)));
+        if is_mounted_late {
+            std::fs::rename(&mounted, &unmounted).unwrap();
+        }
+        let store = open(Some(index.get(&block).unwrap().disk));
+        if is_mounted_late {
+            assert_eq!(store.file_losses(), 0);
+            std::fs::rename(&unmounted, &mounted).unwrap();
+            assert!(store.reopen_missing_disks(store.returned(), &index, &BTreeSet::new()));
+        }
         assert_eq!(store.file_losses(), losses);
         put(&store, &index, 1, 20_000).await;
         assert_eq!(store.is_present(&block, &index.get(&block).unwrap()).unwrap(), losses == 0);

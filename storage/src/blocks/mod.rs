@@ -19,6 +19,7 @@
 //! runtime. Opening a large block's file may wait for the disk, so the whole read of such a block runs in one blocking task.
 
 mod config;
+mod count;
 pub mod disk_health;
 mod error;
 pub mod format;
@@ -191,34 +192,9 @@ impl BlockStore {
     /// Call this once. Blocks its thread.
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
-        let mut short_segments: BTreeMap<DiskId, BTreeSet<u32>> = BTreeMap::new();
-        index.for_each(&mut |_, location| {
-            let Some(volume) = volumes.get(&location.disk) else { return };
-            let short_segment = {
-                let mut usage = volume.usage.lock();
-                usage.add(&location);
-                usage.segment_too_short_for(&location)
-            };
-            if let Some(segment) = short_segment.filter(|_| volume.health().accepts_reads())
-                && short_segments.entry(volume.id).or_default().insert(segment)
-            {
-                volume.retire_segment(segment);
-            }
-        });
-        for (disk, segments) in short_segments {
-            let (disk, segments) = (&volumes[&disk].name, segments.len());
-            tracing::error!(
-                disk,
-                segments,
-                "segment files are missing or truncated; fetching their blocks from other nodes"
-            );
+        if count::count_usage(&volumes, index).has_lost_segments {
             self.0.file_losses.fetch_add(1, Ordering::Relaxed);
         }
-        index.for_each_retained(&mut |location| {
-            if let Some(volume) = volumes.get(&location.disk) {
-                volume.usage.lock().change_retained(&location, 1);
-            }
-        });
         self.0.counted.store(true, Ordering::Release);
         for volume in volumes.values() {
             volume.refresh();

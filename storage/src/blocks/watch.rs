@@ -4,6 +4,7 @@
 //! is still on the same file system. Otherwise the disk is unmounted, and anything written there would be hidden once it is mounted again.
 //! A recreated directory gets a new disk id, so index entries for the old disk do not apply to it.
 
+use super::count::{Count, count_usage};
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
@@ -92,7 +93,7 @@ impl BlockStore {
         readable.map(|volume| volume.id).collect()
     }
 
-    /// How often files were found missing on a disk that stays in use: at startup, or when a partly deleted directory was reopened.
+    /// How often files were found missing on a disk that stays in use: when it was opened, or after its directory was partly deleted.
     pub fn file_losses(&self) -> u64 {
         self.0.file_losses.load(Ordering::Relaxed)
     }
@@ -124,17 +125,15 @@ impl BlockStore {
     ) -> bool {
         let missing: Vec<Arc<Volume>> =
             self.0.disks.read().volumes.values().filter(|v| v.is_missing()).cloned().collect();
-        let mut changed = false;
+        let (mut changed, mut has_lost_files) = (false, false);
         for old in missing {
             // Skip the first two calls, so that a deletion of the directory that is in progress can finish.
             if old.reopen_attempts.fetch_add(1, Ordering::Relaxed) < 2 {
                 continue;
             }
             if let Some(new) = self.0.reopen(&old) {
-                count_usage(&new, index, unindexed, new.id == old.id);
-                if new.id == old.id {
-                    self.0.file_losses.fetch_add(1, Ordering::Relaxed);
-                }
+                let count = prepare_volume(&new, index, unindexed, new.id == old.id);
+                has_lost_files |= count.has_lost_segments || new.id == old.id;
                 let mut disks = self.0.disks.write();
                 disks.volumes.remove(&old.id);
                 disks.volumes.insert(new.id, new);
@@ -142,11 +141,16 @@ impl BlockStore {
             }
         }
         for ReturnedDisk(new) in returned {
-            count_usage(&new, index, unindexed, self.is_absent(new.id));
+            has_lost_files |=
+                prepare_volume(&new, index, unindexed, self.is_absent(new.id)).has_lost_segments;
             let mut disks = self.0.disks.write();
             disks.absent.retain(|other| other.path != new.name);
             disks.volumes.insert(new.id, new);
             changed = true;
+        }
+        // This starts a block scan, so the disks must be online first.
+        if has_lost_files {
+            self.0.file_losses.fetch_add(1, Ordering::Relaxed);
         }
         changed
     }
@@ -156,23 +160,19 @@ impl BlockStore {
 ///
 /// A disk with unindexed blocks stays offline until the next start indexes it, because the blocks would otherwise be garbage collected. There are
 /// two such cases: the last index rebuild missed the disk, or the disk is not the expected one and has blocks but no index entries.
-fn count_usage(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
-    let mut is_indexed = is_expected;
-    index.for_each(&mut |_, location| {
-        if location.disk == volume.id {
-            is_indexed = true;
-            volume.usage.lock().add(&location);
-        }
-    });
-    index.for_each_retained(&mut |location| {
-        if location.disk == volume.id {
-            volume.usage.lock().change_retained(&location, 1);
-        }
-    });
+fn prepare_volume(
+    volume: &Arc<Volume>,
+    index: &dyn BlockIndex,
+    unindexed: &BTreeSet<DiskId>,
+    is_expected: bool,
+) -> Count {
+    let count = count_usage(&[(volume.id, volume.clone())].into(), index);
+    let is_indexed = is_expected || count.has_entries;
     if unindexed.contains(&volume.id) || !is_indexed && has_blocks(volume) {
         volume.event(Event::Unusable("its blocks are not indexed".into()));
     }
     volume.refresh();
+    count
 }
 
 fn same_file_system(old: &Volume) -> bool {

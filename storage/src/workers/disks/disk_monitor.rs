@@ -50,6 +50,8 @@ async fn reopen_missing_disks(background: &Background) {
         }
         _ => return,
     }
+    // A node without a working disk refuses uploads together with their rows, so the block scan alone would not find them.
+    background.sync.request_compare();
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
     if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::record_paths(&*engine, &stats)).await {
