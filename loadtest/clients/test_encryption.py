@@ -25,6 +25,7 @@ from machines import ENVIRONMENT, Gateways, Machine, Result, Word, hayloft, pars
 from marked import Marked
 from released_home import TOKEN, Home
 from test_machines import printed_commands, refused, text
+from test_recovery_points import restart
 from test_released import differences
 
 NewMachine = Callable[[str], Machine]
@@ -273,6 +274,37 @@ def test_a_conversion_leaves_no_plaintext_after_a_compaction(new: NewMachine) ->
     assert s3.get_object(Bucket="marked", Key="random")["Body"].read() == marked.objects["random"]
     paris.stop()
     assert marked.found_on(paris) == set()
+
+
+def set_host_limit(machine: Machine, mib: int) -> None:
+    text(hayloft("capacity", f"{mib}MiB", env={"HAYLOFT_DIR": str(machine.dir)}))
+
+
+@pytest.mark.parametrize("resize", [restart, set_host_limit], ids=["disk", "host"])
+def test_a_conversion_explains_a_lack_of_space_and_resumes(
+    new: NewMachine, tmp_path: pathlib.Path, resize: Callable[[Machine, int], None]
+) -> None:
+    paris, body, log = new("paris"), os.urandom(20 << 20), tmp_path / "wait.log"
+    paris.init(*CAPACITY, "--no-encryption")
+    resize(paris, 40)
+    wait_for(lambda: paris.nodes_up() == 1)
+    s3 = Gateways(paris).client()
+    s3.create_bucket(Bucket="large")
+    s3.put_object(Bucket="large", Key="video", Body=body)
+    paris.ctl("encrypt", "--yes", "--no-wait", "--ignore-space", "--recovery-key-file", paris.recovery_key)
+    command = [str(word) for word in (BIN / "hayloft", *paris.connection(), "encryption", "--wait")]
+    with log.open("w") as stderr, subprocess.Popen(command, stderr=stderr, env=ENVIRONMENT) as waiting:
+        try:
+            # Two progress lines after the warning show that it is not repeated with them.
+            wait_for(lambda: log.read_text().partition("lacks the space")[2].count("objects done") >= 2, CHANGE_TIMEOUT)
+            assert log.read_text().count("lacks the space") == 1
+            s3.put_object(Bucket="large", Key="meanwhile", Body=os.urandom(1 << 20))
+            resize(paris, 400)
+            assert waiting.wait(CHANGE_TIMEOUT) == 0
+        finally:
+            waiting.kill()
+    response = s3.get_object(Bucket="large", Key="video")
+    assert (response["ServerSideEncryption"], response["Body"].read()) == ("AES256", body)
 
 
 def test_data_of_release_0_2_is_encrypted(tmp_path: pathlib.Path) -> None:

@@ -19,6 +19,7 @@ use hayloft_proto::admin::{
     EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, Endpoint,
 };
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -249,7 +250,7 @@ fn poll_failed(error: anyhow::Error) -> anyhow::Error {
 struct TimeEstimate(Option<(EncryptionStage, Duration, u64)>);
 
 impl TimeEstimate {
-    /// Returns the time left in the current stage, unless that is waiting.
+    /// Returns the time left in the current stage, unless that is waiting or failing.
     fn update(&mut self, progress: &EncryptionProgress, now: Duration) -> Option<Duration> {
         let (done, remaining) = match progress.stage {
             // The count of remaining bytes omits the rows' inline data.
@@ -257,7 +258,8 @@ impl TimeEstimate {
             EncryptionStage::Blocks => (progress.done_bytes, progress.remaining_bytes),
         };
         let origin = self.0.take().filter(|(stage, _, before)| *stage == progress.stage && *before <= done);
-        let remaining = remaining.filter(|_| done > 0 && progress.waiting_for.is_empty())?;
+        let remaining =
+            remaining.filter(|_| done > 0 && progress.waiting_for.is_empty() && progress.error.is_none())?;
         let (_, since, before) = *self.0.insert(origin.unwrap_or((progress.stage, now, done)));
         time_left(before, done, done.saturating_add(remaining), now.saturating_sub(since))
     }
@@ -266,6 +268,7 @@ impl TimeEstimate {
 async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report> {
     let (mut line, start) = (ProgressLine::new(), Instant::now());
     let mut estimate = TimeEstimate::default();
+    let mut shown_warnings = BTreeSet::new();
     let poll = async {
         if response.is_blocked() {
             client.get(Endpoint::GetEncryption, &[("recheck", "true")]).await?;
@@ -279,6 +282,13 @@ async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report>
                 status.progress.as_ref().and_then(|progress| estimate.update(progress, start.elapsed()));
             let left = left.map(|left| format!("; about {} left", human_duration(left)));
             line.show(&(one_line(status) + &left.unwrap_or_default()), false);
+            // The warnings explain a pause. If the change is blocked, the final report lists them instead.
+            for warning in &response.info.warnings {
+                if !response.is_blocked() && shown_warnings.insert(warning.clone()) {
+                    line.clear();
+                    warn(warning);
+                }
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
             response = Response::get(client).await.map_err(poll_failed)?;
         }
@@ -427,6 +437,8 @@ mod tests {
                 error: None,
             };
             assert_eq!(estimate.update(&progress, Duration::from_secs(secs)), left.map(Duration::from_secs));
+            let failing = EncryptionProgress { error: Some("no space".into()), ..progress };
+            assert_eq!(TimeEstimate(estimate.0).update(&failing, Duration::from_secs(secs)), None);
         }
     }
 
