@@ -16,12 +16,11 @@ work=$(mktemp -d)
 clusters=()
 
 if [ -z "${HAYLOFT_BIN:-}" ] && [ "$*" != page ]; then
-    # Separately: the load tester would turn on the simulator's hooks in the daemons.
-    cargo build --release --locked -p hayloft
-    cargo build --release --locked -p hayloft-loadtest
+    # Without the simulator, which would give the daemons test features.
+    cargo build --profile lto --locked -p hayloft -p hayloft-loadtest --no-default-features --features jemalloc
 fi
 [ -n "${HAYLOFT_STORES:-}" ] || [ "$*" = page ] || loadtest/stores.sh target/stores garage minio seaweedfs
-PATH=${HAYLOFT_BIN:-$PWD/target/release}:$PATH
+PATH=${HAYLOFT_BIN:-$PWD/target/lto}:$PATH
 peers=${HAYLOFT_STORES:-$PWD/target/stores}
 
 # Starts a cluster in $work/$1, with the further arguments of `hayloft dev`. Its cluster file is $work/$1.json.
@@ -53,9 +52,9 @@ s3_field() {
     python3 -c 'import json, sys; v = json.load(sys.stdin)["s3"][sys.argv[1]]; print(v[0] if isinstance(v, list) else v)' "$2" <"$work/$1.json"
 }
 
-# Runs a command of clients/benchmarks.
+# Runs a command of acceptance/benchmarks.
 python_section() {
-    PYTHONPATH=loadtest/clients python3 -m benchmarks "$1" "$results" "${@:2}"
+    PYTHONPATH=loadtest/acceptance python3 -m benchmarks "$1" "$results" "${@:2}"
 }
 
 # The TCP settings that the manual recommends for distant sites, as options.

@@ -62,7 +62,6 @@ impl<K: Ord + Clone, V: Clone + PartialEq + Serialize> Crdt for LwwMap<K, V> {
 }
 
 /// The laws every [`Crdt`] must obey, for property tests.
-#[cfg(feature = "testing")]
 pub mod laws {
     use super::Crdt;
     use std::fmt::Debug;

@@ -7,6 +7,8 @@
 //! `crypt stamp crdt capability` ← `policy k2v schema layout` ← `cas sealing` ← `config` ← `telemetry service`. Any module may use
 //! `limits`, `times`, `date` and `planted`.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
+
 pub mod block;
 pub mod capability;
 pub mod cas;
@@ -29,9 +31,7 @@ pub mod md5;
 pub mod network;
 pub mod percent;
 pub mod plan;
-pub mod planted;
 pub mod policy;
-#[cfg(feature = "testing")]
 pub mod sample;
 pub mod schema;
 pub mod sealing;
@@ -44,3 +44,11 @@ pub mod throttle;
 pub mod times;
 pub mod watch;
 pub mod worker;
+
+pub use hayloft_planted as planted;
+
+/// Makes an `async fn` return a boxed future. Use it on large operations that other crates call.
+///
+/// An unboxed future is compiled again, with all that it awaits, in each crate that awaits it, at that crate's optimisation level. A boxed one
+/// is compiled once, unless the function is generic, and costs one allocation for each call.
+pub use async_recursion::async_recursion as boxed;

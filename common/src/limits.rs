@@ -17,6 +17,8 @@ pub const MAX_USER_METADATA: usize = 2048;
 
 /// Size of a block before compression, by default.
 pub const DEFAULT_BLOCK_SIZE: usize = 1 << 20;
+/// The bytes that a client must transfer to reset a stall timeout. A slow mobile link needs about a second for them.
+pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// Largest block size that may be configured; bounds the blocks that a node accepts and their decompressed size.
 pub const MAX_BLOCK_SIZE: usize = 16 << 20;
 /// Objects up to this many bytes are stored inline in their row, by default.

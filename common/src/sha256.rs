@@ -1,4 +1,4 @@
-//! SHA-256 for object contents. Unlike the `sha2` crate, AWS-LC uses vector instructions on processors without SHA extensions.
+//! SHA-256 from AWS-LC, which uses vector instructions on processors without SHA extensions.
 
 use aws_lc_rs::digest::{self, SHA256};
 
@@ -11,6 +11,11 @@ impl Default for Sha256 {
 }
 
 impl Sha256 {
+    pub fn digest(data: impl AsRef<[u8]>) -> [u8; 32] {
+        let digest = digest::digest(&SHA256, data.as_ref());
+        std::array::from_fn(|at| digest.as_ref()[at])
+    }
+
     pub fn update(&mut self, data: impl AsRef<[u8]>) {
         self.0.update(data.as_ref());
     }

@@ -66,6 +66,42 @@ impl<T> Sender<T> {
     }
 }
 
+/// For a value whose owner also waits on it, which needs no [`Receiver`].
+impl<T: Clone> Sender<T> {
+    /// A copy of the current value.
+    pub fn get(&self) -> T {
+        self.borrow().clone()
+    }
+
+    /// Reads the value without copying it.
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.borrow())
+    }
+
+    /// Short for [`Sender::send_replace`].
+    pub fn set(&self, value: T) {
+        self.send_replace(value);
+    }
+
+    /// Short for [`Sender::send_if_modified`].
+    pub fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
+        self.send_if_modified(change)
+    }
+
+    /// Waits until the value satisfies `predicate`. A short-lived value may be missed.
+    pub async fn wait_for(&self, predicate: impl Fn(&T) -> bool) -> T {
+        loop {
+            // Created before the check, so that a later change is not missed.
+            let woken = self.waiters.0.notified();
+            let current = self.get();
+            if predicate(&current) {
+                return current;
+            }
+            woken.await;
+        }
+    }
+}
+
 /// As [`tokio::sync::watch::Receiver`].
 #[derive(Debug)]
 pub struct Receiver<T> {
@@ -109,6 +145,7 @@ impl<T> Receiver<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
     use futures::stream::{FuturesUnordered, StreamExt as _};
 
     #[tokio::test]
@@ -127,5 +164,20 @@ mod tests {
         );
         let last = wait(0);
         assert_eq!(tokio::join!(last, async { drop(sender) }).0, (0, false));
+    }
+
+    #[test]
+    fn waiters_wake_only_when_the_predicate_holds() {
+        let watched = Sender::new(1);
+        let mut wait = Box::pin(watched.wait_for(|value| *value == 3));
+        assert!(wait.as_mut().now_or_never().is_none());
+        watched.set(2);
+        assert!(wait.as_mut().now_or_never().is_none());
+        assert!(!watched.modify(|_| false));
+        assert!(watched.modify(|value| {
+            *value = 3;
+            true
+        }));
+        assert_eq!(wait.as_mut().now_or_never(), Some(3));
     }
 }

@@ -126,7 +126,7 @@ fn every_walk_is_linearizable() {
     check(1..4000);
 }
 
-/// Takes minutes: `cargo test --release -p hayloft-common --test all -- --ignored cas_register`.
+/// Takes minutes: `cargo test --profile checked -p hayloft-common --test all -- --ignored cas_register`.
 #[test]
 #[ignore = "takes minutes"]
 fn a_million_walks_are_linearizable() {

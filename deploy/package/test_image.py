@@ -22,7 +22,7 @@ class Image:
     def __init__(self, directory: pathlib.Path) -> None:
         self.root = directory / "image"
         self.running: list[subprocess.Popen[bytes]] = []
-        program = ROOT / "target/quick/hayloft"
+        program = ROOT / "target/debug/hayloft"
         subprocess.run([ROOT / "deploy/scripts/image.sh", program, self.root], check=True)
         # Container engines write this file, and hand out secrets readable by all.
         (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n")

@@ -15,12 +15,29 @@ An import is a path, in a `use` or elsewhere. A name that a module passes on is 
 import pathlib
 import re
 import sys
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 # Those that are checked, and those that may be imported, too.
 CRATES = ("common", "proto", "storage", "gateway", "loadtest", "deploy")
+# The directory of each library, and the module as which one of the crates above exports it.
+LIBRARIES: dict[str, tuple[str, ...]] = {
+    **{crate: (crate,) for crate in CRATES if crate != "deploy"},
+    **{f"gateway/{layer}": ("gateway", layer) for layer in ("data", "http", "api", "remote", "jobs", "admin")},
+    "common/planted": ("common", "planted"),
+    "proto/admin": ("proto", "admin"),
+    "proto/rpc": ("proto",),
+    "deploy/cli": ("deploy",),
+    "loadtest/core": ("loadtest",),
+    "loadtest/sim": ("loadtest", "sim"),
+}
+# The same modules, by the library's name in a path.
+IMPORTED_AS = {
+    tomllib.loads((ROOT / directory / "Cargo.toml").read_text())["package"]["name"].replace("-", "_"): root
+    for directory, root in LIBRARIES.items()
+}
 
 # Beside each crate's top level, the folders whose entries form layers.
 LAYERED = {("proto", "transport"), ("proto", "quorum"), ("storage", "workers"), ("gateway", "api"), ("gateway", "jobs")}
@@ -46,7 +63,8 @@ Path = tuple[str, ...]
 class Module:
     """A file of a crate, which is a module."""
 
-    crate: str
+    # What `crate` means in it.
+    root: Path
     path: Path
     file: pathlib.Path
     # Names that it has from elsewhere, and where they come from; `*` for all of a module.
@@ -135,19 +153,18 @@ class House:
 
     def __init__(self) -> None:
         self.modules: dict[Path, Module] = {}
-        for crate in CRATES:
-            self.read(crate)
+        for directory, root in LIBRARIES.items():
+            self.read(ROOT / directory / "src", root)
 
-    def read(self, crate: str) -> None:
-        source = ROOT / crate / "src"
+    def read(self, source: pathlib.Path, root: Path) -> None:
         tests: set[Path] = set()
         found: list[tuple[Module, list[str]]] = []
         for file in sorted(source.rglob("*.rs")):
             below = file.relative_to(source).with_suffix("").parts
             if below == ("main",) or below[0] == "bin":
                 continue
-            path = (crate, *(part for part in below if part not in ("lib", "mod")))
-            module = Module(crate, path, file)
+            path = (*root, *(part for part in below if part not in ("lib", "mod")))
+            module = Module(root, path, file)
             text = file.read_text()
             tests |= {(*path[:-1], name) for name in re.findall(r'#\[cfg\(test\)\]\s*#\[path = "(\w+)\.rs"\]', text)}
             names: set[str] = set()
@@ -202,7 +219,7 @@ class House:
         """A path from a crate on; none if it does not lead to a module of ours."""
         first, rest = path[0], path[1:]
         if first == "crate":
-            return (module.crate, *rest)
+            return (*module.root, *rest)
         if first == "self":
             return (*module.path, *rest)
         if first == "super":
@@ -210,8 +227,8 @@ class House:
             while rest and rest[0] == "super":
                 base, rest = base[:-1], rest[1:]
             return (*base, *rest)
-        if first.startswith("hayloft_") and first.removeprefix("hayloft_") in CRATES:
-            return (first.removeprefix("hayloft_"), *rest)
+        if first in IMPORTED_AS:
+            return (*IMPORTED_AS[first], *rest)
         if first in names:
             return (*names[first], *rest)
         if (*module.path, first) in self.modules:
@@ -339,7 +356,7 @@ def check(house: House) -> Iterator[str]:
     free = {path for crate in CRATES for path in table(crate)[1]}
     for crate in CRATES:
         rules, _ = table(crate)
-        own = {path: module for path, module in house.modules.items() if module.crate == crate and len(path) > 1}
+        own = {path: module for path, module in house.modules.items() if path[0] == crate and len(path) > 1}
         edges = {path: house.imports(module) for path, module in own.items()}
         for row in sorted(rules.keys() - own.keys()):
             yield f"{crate}/README.md: `{'::'.join(row[1:])}` has a row and is no module"
@@ -357,10 +374,10 @@ def check(house: House) -> Iterator[str]:
                     yield f"{file}: `{'::'.join(row[1:])}` may not import `{'::'.join(other)}` ({crate}/README.md)"
         inner = {path: {other for other in imported if other in own} for path, imported in edges.items()}
         for group in loops(inner):
-            files = ", ".join(str(own[path].file.relative_to(ROOT / crate / "src")) for path in group)
-            yield f"{crate}/src: these files import each other in a loop: {files}"
+            files = ", ".join(str(own[path].file.relative_to(ROOT / crate)) for path in group)
+            yield f"{crate}: these files import each other in a loop: {files}"
         for loop in folder_loops(inner):
-            yield f"{crate}/src: these imports form a loop among folders: {loop}"
+            yield f"{crate}: these imports form a loop among folders: {loop}"
 
 
 def show(house: House, asked: str) -> None:

@@ -3,12 +3,15 @@
 #
 #   deploy/scripts/package.sh               for this machine's architecture, into target/package
 #   deploy/scripts/package.sh --arch arm64  for 64-bit Arm, such as a Raspberry Pi, into target/package/arm64
+#   deploy/scripts/package.sh --lto         with link-time optimisation, as published; the build needs 6 GB of memory
 #   deploy/scripts/package.sh --quick       only to test the package: has the program that tests use, with the feature `testing`
 #
 # Further arguments go to cargo-deb, which is installed into .tools if it is missing.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 PATH=$PWD/.tools/bin:$PATH
+# Two compilers at a time fit in 3 GB of memory.
+export CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-2}
 
 fail() {
     printf '%s\n' "$@" >&2
@@ -20,7 +23,8 @@ arch=
 deb_options=()
 while [ $# -gt 0 ]; do
     case $1 in
-    --quick) profile=quick; deb_options+=(--fast) ;;
+    --lto) profile=lto ;;
+    --quick) profile=dev; deb_options+=(--fast) ;;
     --arch=*) set -- --arch "${1#*=}" "${@:2}"; continue ;;
     --arch)
         arch=${2:-}
@@ -31,10 +35,10 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ $profile = release ] || [ -z "$arch" ] || fail "Cannot combine --quick and --arch: --quick packages this machine's test build."
+[ $profile != dev ] || [ -z "$arch" ] || fail "Cannot combine --quick and --arch: --quick packages this machine's test build."
 
 # The defaults are for a native build; `prepare_cross_build` changes them.
-built=${CARGO_TARGET_DIR:-target}/$profile
+built=${CARGO_TARGET_DIR:-target}/${profile/dev/debug}
 cargo_options=()
 emulator=()
 packaging_environment=()
@@ -70,11 +74,11 @@ export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
 command -v cargo-deb >/dev/null || CARGO_PROFILE_DEV_DEBUG=0 \
     cargo install --quiet --locked --debug --no-default-features --root .tools cargo-deb@3.8.0 >&2
 
-if [ $profile = release ]; then
-    cargo build --release --locked -p hayloft --bin hayloft "${cargo_options[@]}" >&2
+if [ $profile != dev ]; then
+    cargo build --profile $profile --locked -p hayloft --bin hayloft "${cargo_options[@]}" >&2
 else
     # As test.sh builds it, so that nothing is compiled twice.
-    cargo build --profile quick --workspace --no-default-features --locked --bins --tests >&2
+    cargo build --locked --workspace --bins >&2
 fi
 
 # deploy/program/Cargo.toml lists these files.

@@ -15,8 +15,8 @@ for tool in cargo cc make curl python3; do
 done
 mkdir -p "$dir"
 
-# Built soon rather than fast: what to install is built with --release. Nothing is noted for a next build: an eighth less work.
-CARGO_INCREMENTAL=0 cargo build --profile quick --locked -p hayloft --no-default-features
+# Unoptimised and without jemalloc, so that it builds quickly; use --release for a program to install. Huge pages speed up the compiler.
+MALLOC_CONF=thp:always,metadata_thp:always cargo build --profile quick --locked -p hayloft --no-default-features
 rm -f "$dir/cluster.json"
 "${CARGO_TARGET_DIR:-target}/quick/hayloft" dev --dir "$dir" &
 dev=$!

@@ -20,7 +20,7 @@ fail() {
     exit 1
 }
 
-profile=release
+profile=lto
 architectures=("$@")
 case "$*" in
 "") architectures=(arm64 amd64) ;; # arm64 first, because its build names missing tools before it starts.
@@ -42,9 +42,9 @@ for architecture in "${architectures[@]}"; do
     if [ $profile = quick ]; then
         package=$(deploy/scripts/package.sh --quick)
     elif [ "$architecture" = "$native" ]; then
-        package=$(deploy/scripts/package.sh)
+        package=$(deploy/scripts/package.sh --lto)
     else
-        package=$(deploy/scripts/package.sh --arch "$architecture")
+        package=$(deploy/scripts/package.sh --lto --arch "$architecture")
     fi
     cp "$package" $out/
 

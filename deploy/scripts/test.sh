@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
-# Everything that must pass before a change lands: formatting, lints, docs, licences, unit, property, component and
-# simulation tests, then real clients against a real cluster. Needs a Rust toolchain, a C compiler, make and Python 3; the
-# rest is installed from the package registries (Debian packages only where apt-get and root are there).
+# Runs the tests, in three tiers, and prints the time of each step. What each tier needs: deploy/README.md.
 #
-#   deploy/scripts/test.sh            all of it; how long that takes: deploy/README.md
-#   deploy/scripts/test.sh rust       only what cargo builds, checks and tests
-#   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
+#   deploy/scripts/test.sh            the basic tier: Rust tests, a few simulator seeds, and S3, K2V and admin clients against a cluster
+#   deploy/scripts/test.sh merge      the merge tier: lints, the shipped features, the simulator, broken clusters, the console, the manual
+#   deploy/scripts/test.sh all        both, which is what CI runs
+#   deploy/scripts/test.sh lint       only formatting, lints, type checks and documentation
+#   deploy/scripts/test.sh rust       only the Rust checks and tests of both tiers
+#   deploy/scripts/test.sh clients    only the acceptance tests, of any tier (further arguments go to pytest, such as -k NAME)
 #   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
-#   deploy/scripts/test.sh release    all of the following, which `all` leaves out; takes hours
-#   deploy/scripts/test.sh simulator  500 new seeds of the simulator on the release build, and more of each workload
+#
+#   deploy/scripts/test.sh release    the release tier, which is all of the following; takes hours
+#   deploy/scripts/test.sh long       the acceptance tests that build foreign SDKs or run for minutes
+#   deploy/scripts/test.sh simulator  500 new seeds of the simulator, optimised, and more of each workload
 #   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a nightly compiler
 #   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and runs the image; needs root, podman and runc
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
@@ -21,214 +24,128 @@
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-what=${1:-all}
+what=${1:-basic}
 [ $# -gt 0 ] && shift
-# Without jemalloc, which takes long to build: what people install has it.
-cargo_options=(--profile quick --workspace --no-default-features --locked)
-export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/scripts/rustc.sh
-# Hundreds of daemons are started. Their random numbers are seeded by the kernel alone, without timing the processor for 70 ms each.
-export AWS_LC_SYS_NO_JITTER_ENTROPY=1
-proxies=$PWD/target/proxies
-nextest=$PWD/target/nextest
-PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin:$nextest/bin
+programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
+durations=$PWD/target/durations
+. deploy/scripts/test-tools.sh
 
-step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
+fail() {
+    echo "$1" >&2
+    exit 1
+}
 
-# Programs and tests in one go: alone the programs would get other features of some packages, and nearly all packages would
-# be compiled twice.
+step_name='' step_start=0 step_times=''
+
+duration() { printf '%3d:%02d' $(($1 / 60)) $(($1 % 60)); }
+
+end_step() {
+    [ -z "$step_name" ] || step_times+="$(duration $((SECONDS - step_start)))  $step_name$1"$'\n'
+}
+
+step() {
+    end_step ""
+    step_name=$1 step_start=$SECONDS
+    printf '\n== %s\n' "$1"
+}
+
+print_times() {
+    if [ "$1" = 0 ]; then end_step ""; else end_step " (failed)"; fi
+    [ -z "$step_times" ] || printf '\n== minutes\n%s%s  in all\n' "$step_times" "$(duration $SECONDS)"
+}
+trap 'print_times $?' EXIT
+trap 'exit 130' INT
+trap 'exit 143' TERM
+
+# Runs cargo with huge pages for the compiler's allocator, which is faster in a virtual machine. Tests must not inherit that.
+compile() { MALLOC_CONF=thp:always,metadata_thp:always cargo "$1" --locked "${@:2}"; }
+
+# The whole workspace, so that the programs have the same features as under `cargo test`, and nothing is compiled twice.
 build() {
-    step "build, lints, documentation"
-    cargo build "${cargo_options[@]}" --bins --tests
+    step "build"
+    compile build --workspace --bins "$@"
 }
 
-# The tests' build has the feature `testing` and lacks jemalloc. What people install is the other way round.
-shipped() {
-    step "the features that are shipped"
-    RUSTC_WORKSPACE_WRAPPER= nice -n 19 cargo check --profile quick --locked -p hayloft --bin hayloft
-}
-
-tidy() {
-    step "formatting, licences, layout of the tree, imports"
+lint_rust() {
+    step "formatting, licences, features, imports"
     cargo fmt --all -- --check
     python3 deploy/scripts/tidy.py
     python3 deploy/scripts/imports.py
+    step "clippy"
+    compile clippy --workspace --all-targets -- --deny warnings
+    # Without the simulator, no crate has test features.
+    local shipped=(--workspace --exclude hayloft-loadtest-sim --exclude hayloft-test-features --no-default-features --features jemalloc)
+    step "the shipped features"
+    compile check "${shipped[@]}"
+    step "documentation"
+    RUSTDOCFLAGS="--deny warnings" compile doc --no-deps "${shipped[@]}"
 }
 
-# nextest runs each test in a process of its own, with the timeout of .config/nextest.toml.
-install_nextest() {
-    command -v cargo-nextest >/dev/null && return
-    if command -v micromamba >/dev/null; then
-        micromamba create --yes --quiet --prefix "$nextest" --channel conda-forge cargo-nextest=0.9.132
-    else
-        RUSTC_WORKSPACE_WRAPPER= cargo install --locked --root "$nextest" cargo-nextest@0.9.132
-    fi
-}
-
-rust_tests() {
-    step "tests"
-    install_nextest
-    cargo nextest run "${cargo_options[@]/--profile/--cargo-profile}"
-    cargo test "${cargo_options[@]}" --doc --quiet
-}
-
-# Of the system's Python if that will do: distributions optimise theirs, version managers don't.
-make_venv() {
-    local python=/usr/bin/python3
-    $python -c 'import ensurepip, tomllib' 2>/dev/null || python=python3
-    [ -x .venv/bin/python ] || $python -m venv .venv
-}
-
-python_tools() {
-    make_venv
-    .venv/bin/pip install --quiet --disable-pip-version-check -r loadtest/clients/requirements.txt
-}
-
-# nginx and Caddy, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.
-unpack_proxies() {
-    local tool
-    command -v apt-get >/dev/null || return 0
-    mkdir -p "$proxies"
-    for tool in nginx caddy; do
-        command -v $tool >/dev/null && continue
-        # Without root, the package lists cannot be refreshed.
-        [ "$(id -u)" != 0 ] || apt-get update -qq
-        (cd "$proxies" && apt-get download -qq $tool && dpkg-deb --extract "$tool"_*.deb . && rm "$tool"_*.deb) ||
-            echo "cannot download $tool, so its example in the manual is not tested" >&2
-    done
-}
-
-client_tools() {
-    step "tools of the client tests"
-    local missing=()
-    for tool in rclone s3cmd restic pebble strace npm; do
-        command -v $tool >/dev/null || missing+=("$tool")
-    done
-    # The routers of the tests with several homes. Installing nftables enables no firewall.
-    for tool in nft:nftables conntrack:conntrack ip:iproute2; do
-        PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
-    done
-    command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)
-    if [ ${#missing[@]} -gt 0 ]; then
-        if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-            apt-get update -qq
-            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}"
-        else
-            echo "install ${missing[*]}, then run this again" >&2
-            exit 1
-        fi
-    fi
-    unpack_proxies
-    python_tools
+lint_scripts() {
+    step "lints of Python and JavaScript"
     .venv/bin/ruff check --no-cache
-    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py loadtest/clients/benchmarks
+    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py loadtest/acceptance/benchmarks
     # The console's scripts are served as they are; only their checks need anything installed.
     npm install --silent --no-package-lock --no-audit --no-fund --prefix gateway/console
     npm run --silent check --prefix gateway/console
 }
 
+# The simulations of the basic tier. The merge tier runs all.
+basic_seeds=(acknowledged_writes_survive_faults conditional_and_plain_writes_have_one_order)
+
+# More threads than a small machine has cores, because many tests wait for time to pass. The timeout ends a test that hangs.
+cargo_test() { RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 2))} timeout --foreground 30m cargo test --locked --quiet --no-fail-fast "$@"; }
+
+rust_tests() {
+    build --tests --exclude hayloft-loadtest-sim
+    step "Rust tests"
+    cargo_test --workspace --exclude hayloft-loadtest-sim -- --skip sim_seeds:: --skip sim_planted::
+    step "simulator seeds"
+    cargo_test -p hayloft-loadtest --test all -- "${basic_seeds[@]}"
+}
+
+simulator_tests() {
+    build --tests
+    step "simulator"
+    install_nextest
+    cargo nextest run --locked --workspace -E 'package(hayloft-loadtest-sim) or test(/sim_(seeds|planted)::/)'
+}
+
+# Uses more processes than a small machine has cores, because the tests wait more than they compute. Records each test's duration
+# under the name $1.
 client_tests() {
-    step "real clients"
-    # More than cores: each has a cluster of its own, and waits more than it computes. A file stays with one of them, so
-    # that its browser or cluster is started once.
-    # The timeout allows for a test that first compiles an SDK.
-    PYTHONPATH=$PWD/loadtest/clients .venv/bin/python -m pytest -q -p no:cacheprovider -p skips --timeout 1800 \
-        --durations=5 -o tmp_path_retention_count=1 \
-        --numprocesses 4 --dist loadfile --no-loadscope-reorder loadtest/clients "$@"
+    step "acceptance tests ($1)"
+    HAYLOFT_BIN=${HAYLOFT_BIN:-$programs} .venv/bin/python -m pytest -q --durations=10 --junit-xml="$durations/$1.xml" \
+        --numprocesses 4 --dist loadgroup --no-loadscope-reorder loadtest/acceptance "${@:2}"
 }
 
-# Runs two functions side by side. What the first says comes at the end.
-beside() {
-    local said status=0
-    said=$(mktemp)
-    "$1" >"$said" 2>&1 &
-    local first=$!
-    "${@:2}" || status=$?
-    wait $first || status=$?
-    cat "$said"
-    rm "$said"
-    return $status
+basic() {
+    step "Python packages"
+    require_build_tools
+    python_tools requirements-basic.txt
+    rust_tests
+    client_tests basic --tier basic "$@"
 }
 
-checks() {
-    tidy
+merge() {
     client_tools
-}
-
-all() {
-    trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-    # Installing waits for the network, and the build of a small change leaves a core free.
-    beside checks build
-    if [ -n "${HAYLOFT_IN_TURN:-}" ]; then
-        rust_tests
-        beside shipped client_tests "$@"
-    else
-        shipped
-        # Either alone leaves a third of the cores idle.
-        beside rust_tests client_tests "$@"
-    fi
+    lint_scripts
+    lint_rust
+    simulator_tests
+    client_tests merge --tier merge "$@"
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/README.md.
 processes() {
     step "faults on real processes"
-    target/quick/hayloft-loadtest chaos --minutes 0.3 --round-seconds 9 --limit-minutes 3
-    target/quick/hayloft-loadtest scenario power-cut --small --limit-minutes 3
-}
-
-# Builds release $1 from commit $2, with the further arguments for cargo, and exports its directory as HAYLOFT_RELEASE_0_N.
-# A variable that is already set is used instead.
-release() {
-    local variable=HAYLOFT_RELEASE_${1//./_} directory=$PWD/target/released/$1
-    [ -z "${!variable:-}" ] || return 0
-    step "release $1"
-    if [ ! -f "$directory/source/Cargo.toml" ]; then
-        mkdir -p "$directory/source"
-        git archive "$2" | tar x -C "$directory/source"
-    fi
-    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path "$directory/source/Cargo.toml" --target-dir "$directory" \
-        --profile quick --no-default-features --locked --bins "${@:3}"
-    export "$variable=$directory/quick"
-}
-
-# Finds OpenTofu on PATH and its AWS provider in HAYLOFT_TOFU_PLUGINS; installs from conda-forge into $1 if either is missing.
-opentofu() {
-    HAYLOFT_TOFU=$(command -v tofu || true)
-    if [ -z "$HAYLOFT_TOFU" ] || [ -z "${HAYLOFT_TOFU_PLUGINS:-}" ]; then
-        if [ ! -x "$1/bin/tofu" ]; then
-            if ! command -v micromamba >/dev/null; then
-                echo "install micromamba, or put tofu on PATH and set HAYLOFT_TOFU_PLUGINS to a mirror of the AWS provider" >&2
-                exit 1
-            fi
-            micromamba create --yes --quiet --prefix "$1" --channel conda-forge opentofu=1.11.5 terraform-provider-aws=6.46.0
-        fi
-        : "${HAYLOFT_TOFU:=$1/bin/tofu}" "${HAYLOFT_TOFU_PLUGINS:=$1/plugins}"
-    fi
-    export HAYLOFT_TOFU HAYLOFT_TOFU_PLUGINS
-}
-
-# Finds promtool and Helm on PATH; installs Helm from conda-forge into $1 if it is missing.
-chart_tools() {
-    # conda-forge's package of Prometheus has only the server.
-    if ! command -v promtool >/dev/null; then
-        echo "promtool is not on PATH: install Prometheus from its releases or your distribution (Debian: prometheus)" >&2
-        exit 1
-    fi
-    command -v helm >/dev/null && return
-    if [ ! -x "$1/bin/helm" ]; then
-        if ! command -v micromamba >/dev/null; then
-            echo "install micromamba, or put helm on PATH" >&2
-            exit 1
-        fi
-        micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-helm=4.2.0
-    fi
-    PATH=$PATH:$1/bin
+    "$programs/hayloft-loadtest" chaos --minutes 0.3 --round-seconds 9 --limit-minutes 3
+    "$programs/hayloft-loadtest" scenario power-cut --small --limit-minutes 3
 }
 
 # Runs the fuzz target $2, or each, for $1 seconds. Further arguments go to cargo-fuzz. An input that fails is saved in the crate's
 # fuzz/artifacts. AddressSanitizer is off, because the parsers are safe Rust.
 fuzz() {
     local crate file
-    unset RUSTC_WORKSPACE_WRAPPER
     cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
     for file in */fuzz/fuzz_targets/${2:-*}.rs; do
         step "$file"
@@ -243,25 +160,32 @@ fuzz() {
 # A suite that fails does not stop the others, because a rerun takes hours.
 release_suites() {
     local suite failed=()
-    for suite in dependencies charts upgrade processes moving apps rust-sdk packages arm64 fuzz simulator; do
+    for suite in dependencies charts long upgrade processes moving apps rust-sdk packages arm64 fuzz simulator; do
+        step $suite
         deploy/scripts/test.sh $suite || failed+=("$suite")
     done
-    if [ ${#failed[@]} -gt 0 ]; then
-        echo "failed: ${failed[*]}" >&2
-        exit 1
-    fi
+    end_step ""
+    step_name=
+    [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"
 }
 
 case $what in
-all) all "$@" ;;
-rust) tidy; build; shipped; rust_tests ;;
-clients) client_tools; build; client_tests "$@" ;;
-reference) build; target/quick/hayloft reference deploy/docs/reference ;;
+basic) basic "$@" ;;
+merge) merge "$@" ;;
+all) basic "$@"; merge "$@" ;;
+lint) python_tools requirements.txt; lint_scripts; lint_rust ;;
+rust) lint_rust; rust_tests; simulator_tests ;;
+clients) client_tools; build; client_tests clients "$@" ;;
+long) client_tools; build; client_tests release --tier release "$@" ;;
+reference) build; "$programs/hayloft" reference deploy/docs/reference ;;
 simulator)
-    step "simulator"
-    cargo test "${cargo_options[@]}" --test all -- --ignored sim_seeds
+    step "documentation"
+    RUSTDOCFLAGS="--deny warnings" compile doc --no-deps -p hayloft-loadtest-sim
+    step "more seeds of each workload"
+    cargo test --profile checked --locked -p hayloft-loadtest --test all -- --ignored sim_seeds
+    step "new seeds"
     first=$(date +%s)
-    RUSTC_WORKSPACE_WRAPPER= cargo run --release --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"
+    cargo run --profile checked --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"
     ;;
 fuzz) fuzz "${1:-60}" "${@:2}" ;;
 release) release_suites ;;
@@ -273,15 +197,14 @@ packages)
     ;;
 arm64)
     step "package for arm64"
-    # Without the settings for test builds: this is the package that people install.
-    env -u RUSTC_WORKSPACE_WRAPPER -u AWS_LC_SYS_NO_JITTER_ENTROPY deploy/scripts/package.sh --arch arm64
-    python_tools
+    deploy/scripts/package.sh --arch arm64
+    python_tools requirements.txt
     .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package/test_arm64.py "$@"
     ;;
 rust-sdk)
     build
     step "the Rust SDK of AWS"
-    HAYLOFT=$PWD/target/quick/hayloft cargo test --locked --manifest-path loadtest/clients/sdks/rust/Cargo.toml \
+    HAYLOFT=$programs/hayloft cargo test --locked --manifest-path loadtest/acceptance/sdks/rust/Cargo.toml \
         --target-dir target/clients/rust
     ;;
 processes) build; processes ;;
@@ -291,7 +214,7 @@ upgrade)
     release 0.1 0ca0280 -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
     release 0.2 1522ed1 -p hayloft
     release 0.3 3a2e6e6 -p hayloft
-    client_tests --dist load -k "an_upgrade or an_old_gateway" "$@"
+    client_tests upgrade --dist load -k "an_upgrade or an_old_gateway" "$@"
     ;;
 apps)
     client_tools
@@ -303,13 +226,13 @@ apps)
     "$apps/bin/pip" install --quiet --disable-pip-version-check boto3==1.44.21 aiobotocore==3.11.0 'python-dateutil<3' \
         ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1'
     opentofu "$PWD/target/opentofu"
-    HAYLOFT_APPS=$apps client_tests -k test_apps "$@"
+    HAYLOFT_APPS=$apps client_tests apps -k test_apps "$@"
     ;;
 moving)
     loadtest/stores.sh target/stores garage minio seaweedfs mc
     client_tools
     build
-    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin or test_replica or test_providers or test_event_records or test_feed_faults" "$@"
+    HAYLOFT_STORES=$PWD/target/stores client_tests moving -k "test_import or test_origin or test_replica or test_providers or test_event_records or test_feed_faults" "$@"
     ;;
 charts)
     step "Helm chart and Nomad job"
@@ -326,5 +249,5 @@ dependencies)
     # It finds `.deny.toml` by itself; where `--config` must stand differs between its versions.
     cargo deny check "${@:-all}"
     ;;
-*) echo "usage: $0 [all|rust|clients|reference|release|simulator|fuzz|packages|arm64|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
+*) sed -n '2,/^[^#]/s/^# \?//p' deploy/scripts/test.sh >&2; exit 2 ;;
 esac

@@ -6,6 +6,7 @@ import pathlib
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TOP = {"Cargo.toml", "Cargo.lock", "README.md", "LICENSE-MIT", "LICENSE-APACHE"}
@@ -40,14 +41,34 @@ def licences():
             yield f"{package['name']} {package['version']}: licence `{licence}` is not on the list"
 
 
+def features(*selection: str) -> set[tuple[str, str]]:
+    """Each package of a build, with its features."""
+    command = ["cargo", "tree", "--locked", *selection, "--prefix", "none", "--format", "{p}|{f}|"]
+    out = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    return {(" ".join(line.split("|")[0].split()[:2]), line.split("|")[1]) for line in out.splitlines() if line}
+
+
 def testing_feature():
     """The program that users install must not contain planted bugs or test aids, whichever of its own features are on."""
-    command = ["cargo", "tree", "--locked", "--package", "hayloft", "--all-features", "--edges", "normal,build", "--prefix", "none"]
-    out = subprocess.run([*command, "--format", "{p}|{f}|"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    features = {line.split()[0]: line.split("|")[1].split(",") for line in out.splitlines()}
-    for package, enabled in sorted(features.items()):
-        if package.startswith("hayloft") and "testing" in enabled:
-            yield f"{package}: the package `hayloft` enables its feature `testing`; only dev-dependencies and loadtest may"
+    for package, enabled in sorted(features("--package", "hayloft", "--all-features", "--edges", "normal,build")):
+        for feature in {"testing", "test-util"} & set(enabled.split(",")):
+            yield f"{package}: the package `hayloft` enables its feature `{feature}`; only dev-dependencies and the simulator may"
+
+
+def one_build() -> Iterator[str]:
+    """`cargo test -p CRATE` must select the same features as `cargo test`, or it would compile its dependencies again."""
+    whole = features("--workspace")
+    # hayloft-planted has no tests, and its feature is the one that the others enable.
+    for member in sorted({package.split()[0] for package, _ in whole if package.startswith("hayloft")} - {"hayloft-planted"}):
+        for package, _ in sorted(features("--package", member) - whole):
+            yield f"{member}: its tests get other features of {package} than the workspace's; see common/test-features"
+
+
+def load_tester() -> Iterator[str]:
+    """Only the simulator may link the daemons."""
+    for package, _ in sorted(features("--package", "hayloft-loadtest", "--no-default-features", "--edges", "normal")):
+        if package.startswith(("hayloft-storage", "hayloft-gateway")):
+            yield f"{package}: hayloft-loadtest depends on it without the feature `sim`"
 
 
 def tree(files):
@@ -76,7 +97,7 @@ def heads(files):
 
 def main():
     files = tracked()
-    problems = [*licences(), *testing_feature(), *tree(files), *heads(files)]
+    problems = [*licences(), *testing_feature(), *one_build(), *load_tester(), *tree(files), *heads(files)]
     print("\n".join(problems) if problems else f"{len(files)} files are tidy")
     return 1 if problems else 0
 

@@ -1,14 +1,17 @@
 //! The gateway: S3, K2V and admin requests in, quorum operations on the storage nodes out. It keeps no state on disk.
 //!
-//! Each layer imports only those before it: [`data`], [`http`], [`api`], [`remote`], [`jobs`], [`admin`], [`daemon`]. The crate's README
-//! lists their modules and invariants.
+//! Each layer is a crate, and imports only those before it: [`data`], [`http`], [`api`], [`remote`], [`jobs`], [`admin`]. This crate
+//! exports them, and joins them in [`daemon`]. The README lists their modules and invariants.
 
-pub mod admin;
-pub mod api;
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
+
 pub mod command;
 pub mod daemon;
-pub mod data;
-pub mod http;
-pub mod jobs;
-pub mod limits;
-pub mod remote;
+
+pub use hayloft_gateway_admin as admin;
+pub use hayloft_gateway_api as api;
+pub use hayloft_gateway_data as data;
+pub use hayloft_gateway_data::limits;
+pub use hayloft_gateway_http as http;
+pub use hayloft_gateway_jobs as jobs;
+pub use hayloft_gateway_remote as remote;

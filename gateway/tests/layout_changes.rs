@@ -1,7 +1,7 @@
 //! Layout changes (applying, queueing, conflicts, progress, skipping dead nodes) through the admin API of real gateways, against the storage nodes'
 //! real layout registers.
 use crate::layout_support::{Node, admin, apply, call, gateway, nodes, nodes_of_releases, ok, stage};
-use crate::waiting::until;
+use hayloft_gateway_testing::waiting::until;
 use hayloft_proto::admin::Endpoint::{
     ClusterLayoutSkipDeadNodes, GetClusterLayout, GetClusterLayoutHistory, PreviewClusterLayoutChanges,
     RevertClusterLayout, UpdateClusterLayout,

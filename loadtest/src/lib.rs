@@ -10,25 +10,29 @@
 //! - `faults peer` ← `wan feed`
 //! - `bench testbed peer` ← `beside` (benchmarks against other stores)
 //! - `bench wan` ← `coding`
-//! - `client history check workload` ← `sim`
+//!
+//! The simulator is a crate of its own behind the default feature `sim`, because it alone links the daemons.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 pub mod bench;
 pub mod beside;
 pub mod chaos;
-pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod coding;
 pub mod crash;
 mod faults;
 pub mod feed;
-pub mod history;
 pub mod load;
 mod peer;
 pub mod race;
 pub mod report;
 pub mod scenario;
-pub mod sim;
 pub mod testbed;
 pub mod wan;
 pub mod workload;
+
+pub use hayloft_loadtest_core::{check, history};
+#[cfg(feature = "sim")]
+pub use hayloft_loadtest_sim as sim;

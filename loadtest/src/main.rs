@@ -3,7 +3,9 @@
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
 use hayloft_common::env::Env;
-use hayloft_loadtest::{bench, beside, chaos, coding, crash, feed, race, scenario, sim, wan};
+#[cfg(feature = "sim")]
+use hayloft_loadtest::sim;
+use hayloft_loadtest::{bench, beside, chaos, coding, crash, feed, race, scenario, wan};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -48,10 +50,13 @@ enum Command {
     #[command(hide = true)]
     WanSink(wan::WanSinkArgs),
     /// Simulate whole clusters with faults drawn from seeds, and check that nothing is lost.
+    #[cfg(feature = "sim")]
     Sim(sim::SimArgs),
     /// Simulate a cluster of hundreds of nodes through a lost zone and replacements, and measure what an idle node costs.
+    #[cfg(feature = "sim")]
     Scale(sim::ScaleArgs),
     /// Check that the simulator gives the same log for the same seed.
+    #[cfg(feature = "sim")]
     Meta(sim::MetaArgs),
 }
 
@@ -86,8 +91,11 @@ fn run(command: Command) -> Result<()> {
         Command::Wan(args) => runtime()?.block_on(interruptible(wan::run(&env, &args))),
         Command::WanPage(args) => wan::run_page(&args),
         Command::WanSink(args) => runtime()?.block_on(wan::run_sink(&env, &args)),
+        #[cfg(feature = "sim")]
         Command::Sim(args) => sim::run(&args),
+        #[cfg(feature = "sim")]
         Command::Scale(args) => sim::run_scale(&args),
+        #[cfg(feature = "sim")]
         Command::Meta(args) => sim::run_meta(&args),
     }
 }

@@ -1,35 +1,9 @@
-//! Tests `beside` with Hayloft alone: small cases, and its error messages.
-//!
-//! Needs the program `hayloft` in the same folder (`cargo build --bins` with the same profile first).
+//! The error messages of `beside`. A whole run needs the program `hayloft`, and is in `acceptance/test_beside.py`.
 
 use std::process::{Command, Output};
 
 fn beside(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_hayloft-loadtest")).arg("beside").args(arguments).output().unwrap()
-}
-
-#[test]
-fn a_store_is_started_measured_and_stopped() {
-    let dir = tempfile::tempdir().unwrap();
-    let (data, page) = (dir.path().join("data"), dir.path().join("page.md"));
-    let output = beside(&[
-        "--copies=1",
-        "--rounds=1",
-        "--only=put/1KiB,photos/c4",
-        "--concurrency=4",
-        "--seconds=0.2",
-        "--warm-up=0",
-        "--photos=4",
-        &format!("--dir={}", data.display()),
-        &format!("--markdown={}", page.display()),
-    ]);
-    assert!(output.status.success(), "{output:?}");
-    let page = std::fs::read_to_string(page).unwrap();
-    for row in ["put 1KiB, 4 clients", "photos, 4 clients"] {
-        assert!(page.contains(&format!("| {row} | ")), "{row} is not in\n{page}");
-    }
-    assert!(page.contains("| synced when it answers | yes |"), "{page}");
-    assert_eq!(std::fs::read_dir(data).unwrap().count(), 0, "the data are left behind");
 }
 
 #[test]

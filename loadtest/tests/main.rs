@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod beside;
+#[cfg(feature = "sim")]
 mod sim_planted;
+#[cfg(feature = "sim")]
 mod sim_seeds;
 mod wan_emulator;

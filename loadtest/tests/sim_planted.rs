@@ -6,19 +6,19 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 /// Any change of timing changes what a seed does, so the listed seed is only where the search begins.
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
-/// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
+/// The bugs that scripted scenarios in `sim/src` find, because random runs seldom do.
 const SCRIPTED: [Bug; 24] = [
     Bug::NoFsync,
-    Bug::DroppedEpochCheck,
+    Bug::SkipEpochCheck,
     Bug::OnlyRowsCount,
     Bug::NoScanAfterForce,
     Bug::FollowsForcedLayout,
     Bug::NoCollectionRounds,
-    Bug::HeardClocksDecide,
-    Bug::ReplayAlone,
-    Bug::PromiseNotDurable,
-    Bug::NoWriteBack,
-    Bug::ChangesUnseen,
+    Bug::TooFewClockSamples,
+    Bug::ReplayWithoutQuorum,
+    Bug::PromisesNotDurable,
+    Bug::SkipWriteBack,
+    Bug::IgnoreChanges,
     Bug::FenceOldSetOnly,
     Bug::NoSecondRead,
     Bug::ReplicaFollowsLoss,
@@ -30,7 +30,7 @@ const SCRIPTED: [Bug; 24] = [
     Bug::RestoredNodeTrusted,
     Bug::LayoutUnsigned,
     Bug::LayoutReplayed,
-    Bug::HearsayBelieved,
+    Bug::GossipUnsigned,
     Bug::StagedUnsigned,
 ];
 
@@ -69,20 +69,20 @@ macro_rules! planted {
 
 planted! {
     dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
-    early_block_deletion: EarlyBlockDeletion, run(18, BRIEF), "which is needed";
+    early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
-    unheld_locks: UnheldLocks, run(4, BRIEF), "deleted under a legal hold";
-    tries_stay: TriesStay, run(4, BRIEF), "nobody was told of";
-    torn_reads: TornReads, run(94, None), "allowed were";
+    unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
+    tries_stay: LeakAttempts, run(4, BRIEF), "nobody was told of";
+    torn_reads: TrustDetails, run(94, None), "allowed were";
     written_twice: WrittenTwice, run(5, BRIEF), "twice";
     invitation_twice: InvitationTwice, run(1, BRIEF), "cannot join with a valid token";
-    roster_goes_back: RosterGoesBack, run(0, BRIEF), "has not saved its roster";
+    roster_goes_back: RosterNotDurable, run(0, BRIEF), "has not saved its roster";
     removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
-    late_counts: LateCounts, run(0, BRIEF), "neither an event nor a gap";
+    late_counts: LateEventAcknowledged, run(0, BRIEF), "neither an event nor a gap";
     fence_not_durable: FenceNotDurable, run(66, BRIEF), "gap";
     cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
-    drop_before_gone: DropBeforeGone, run(0, BRIEF), "neither an event nor a gap";
-    earlier_try_no_event: EarlierTryNoEvent, run(2, BRIEF), "neither an event nor a gap";
+    drop_before_gone: DropBeforeTrimmed, run(0, BRIEF), "neither an event nor a gap";
+    earlier_try_no_event: NoEventForEarlierAttempt, run(2, BRIEF), "neither an event nor a gap";
     not_withdrawn: NotWithdrawn, run(15, BRIEF), "an event of the refused request";
     trim_on_quorum: TrimOnQuorum, run(1, None), "P3: the reference";
     trim_ignores_references: TrimIgnoresReferences, run(2, None), "P3: the reference";
@@ -91,7 +91,7 @@ planted! {
     refer_on_quorum: ReferOnQuorum, run(2, None), "P3: the reference";
     phase_skips_holder: PhaseSkipsHolder, run(2, None), "P3: the reference";
     fetch_replaces_fragment: FetchReplacesFragment, run(1, None), "P3: the reference";
-    code_the_envelope: CodeTheEnvelope, run(3, None), "cannot be rebuilt";
+    code_the_envelope: FragmentsFromCompressedBytes, run(3, None), "cannot be rebuilt";
     parity_unchecked: ParityUnchecked, run(1, None), "cannot be rebuilt";
     row_before_block: RowBeforeBlock, run(0, BRIEF), "stores the row of";
     etag_in_condition: EtagInCondition, tiny(), "E1: an ETag in hexadecimal was sent";

@@ -1,4 +1,4 @@
-//! The simulator is deterministic, and random runs of every feature pass. Past bugs have scripted scenarios: `src/sim/regressions`.
+//! The simulator is deterministic, and random runs of every feature pass. Past bugs have scripted scenarios: `sim/src/regressions`.
 //! `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
 use clap::ValueEnum;
@@ -333,16 +333,19 @@ fn drawn_seeds_0_to_4_pass() {
 }
 
 #[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
 fn drawn_seeds_5_to_9_pass() {
     drawn(5..10);
 }
 
 #[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
 fn drawn_seeds_10_to_14_pass() {
     drawn(10..15);
 }
 
 #[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
 fn drawn_seeds_15_to_19_pass() {
     drawn(15..20);
 }

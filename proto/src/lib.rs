@@ -1,29 +1,11 @@
-//! How members talk to each other. Each layer imports only those before it:
+//! The protocols of a cluster: how members talk to each other (the crate `hayloft-proto-rpc`, all of which is exported here), and the JSON
+//! types of the [`admin`] API.
 //!
-//! 1. [`message`]: every request and reply.
-//! 2. [`roster`]: which keys are members, and their identities.
-//! 3. [`transport`]: authenticated, multiplexed connections, the connection pool and the server.
-//! 4. [`cluster`]: the active layout, and one typed call to one node.
-//! 5. [`quorum`]: operations on several replicas.
-//! 6. [`membership`]: gossip, and consensus on the next layout.
-//!
-//! [`admin`] has the JSON types of the admin API, and [`http`] the HTTP client and request signer of the gateway and the CLI.
+//! Storage nodes depend only on the former, so a change of the admin API does not recompile them.
 
-/// The oldest protocol version that this release speaks. The crate's README lists the versions.
-pub const PROTOCOL_MIN: u16 = 1;
-/// The newest protocol version that this release speaks. Two peers negotiate the highest common version.
-pub const PROTOCOL_MAX: u16 = 3;
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
-pub mod admin;
-pub mod cluster;
-pub mod error;
-pub mod http;
-pub mod limits;
 pub mod machines;
-pub mod membership;
-pub mod message;
-pub mod quorum;
-pub mod release_order;
-pub mod roster;
-pub mod transport;
-pub mod watched;
+
+pub use hayloft_proto_admin as admin;
+pub use hayloft_proto_rpc::*;

@@ -104,7 +104,7 @@ fn message_and_reply_encodings_are_stable() {
         table::ListKeys,
         table::ReadCounters,
     };
-    let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/message")).unwrap();
+    let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
     let declared: usize = declared.map(|text| text.matches("\nmessage!(").count()).sum();
     assert_eq!(declared, checked, "this test does not cover every message type");

@@ -19,7 +19,7 @@ use hayloft_common::codec;
 use hayloft_common::config::StorageConfig;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
-use hayloft_proto::roster::{escrow, identity};
+use hayloft_proto_rpc::roster::{escrow, identity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@
 
 use crate::blocks::Location;
 use hayloft_common::hash::Hash;
-use hayloft_proto::watched::Watched;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ enum State {
 
 #[derive(Default)]
 struct Entries {
-    by_digest: BTreeMap<Hash, Arc<Watched<State>>>,
+    by_digest: BTreeMap<Hash, Arc<watch::Sender<State>>>,
     by_age: VecDeque<(Duration, Hash)>,
 }
 
@@ -63,16 +63,16 @@ impl Entries {
 pub struct Arrivals(Mutex<Entries>);
 
 /// A put in progress. Dropping it reports a failure.
-pub(crate) struct Arrival(Arc<Watched<State>>);
+pub(crate) struct Arrival(Arc<watch::Sender<State>>);
 
 impl Arrivals {
-    fn entry(&self, digest: Hash, now: Duration) -> Arc<Watched<State>> {
+    fn entry(&self, digest: Hash, now: Duration) -> Arc<watch::Sender<State>> {
         let mut entries = self.0.lock();
         entries.expire(now);
         let Entries { by_digest, by_age } = &mut *entries;
         let create = || {
             by_age.push_back((now, digest));
-            Arc::new(Watched::new(State::Absent))
+            Arc::new(watch::Sender::new(State::Absent))
         };
         by_digest.entry(digest).or_insert_with(create).clone()
     }
@@ -130,7 +130,7 @@ impl Drop for Arrival {
     }
 }
 
-fn replace(state: &Watched<State>, from: State, to: State) {
+fn replace(state: &watch::Sender<State>, from: State, to: State) {
     state.modify(|state| {
         let is_match = *state == from;
         if is_match {

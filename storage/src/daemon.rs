@@ -43,6 +43,7 @@ use crate::workers::{self, Background, Settings};
 use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
+use hayloft_common::boxed;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
@@ -51,17 +52,17 @@ use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_proto::cluster::Cluster;
-use hayloft_proto::limits::Limits;
-use hayloft_proto::membership::Membership;
-use hayloft_proto::message::membership::PeerInfo;
-use hayloft_proto::roster::file::SavedRoster;
-use hayloft_proto::roster::identity::Identity;
-use hayloft_proto::roster::trust::{Trust, cluster_of};
-use hayloft_proto::transport::handshake::hello::{Member, Role};
-use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::secure::{Secure, local_socket_name};
-use hayloft_proto::transport::server::{self, Server};
+use hayloft_proto_rpc::cluster::Cluster;
+use hayloft_proto_rpc::limits::Limits;
+use hayloft_proto_rpc::membership::Membership;
+use hayloft_proto_rpc::message::membership::PeerInfo;
+use hayloft_proto_rpc::roster::file::SavedRoster;
+use hayloft_proto_rpc::roster::identity::Identity;
+use hayloft_proto_rpc::roster::trust::{Trust, cluster_of};
+use hayloft_proto_rpc::transport::handshake::hello::{Member, Role};
+use hayloft_proto_rpc::transport::pool::Pool;
+use hayloft_proto_rpc::transport::secure::{Secure, local_socket_name};
+use hayloft_proto_rpc::transport::server::{self, Server};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,6 +111,7 @@ impl Running {
     }
 
     /// Stops accepting calls, and waits a bounded time for those in flight.
+    #[boxed]
     pub async fn stop(self) {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
@@ -131,6 +133,7 @@ impl Running {
 }
 
 /// Starts a node. Must be called on a tokio runtime; may block for as long as it takes to open the disks.
+#[boxed]
 pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     start_wrapped(parts, |handler| handler).await
 }
@@ -447,6 +450,7 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
 
 /// Reports what a stopped node would lose without the others. If `is_confirmed`, it also lets the node continue alone (see
 /// [`LayoutStore::force_single_node_layout`]), and returns the version of the new layout.
+#[boxed]
 pub async fn force_new_cluster(
     config: &StorageConfig,
     env: &Env,

@@ -401,7 +401,7 @@ pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaErro
 }
 
 #[async_trait]
-impl hayloft_proto::cluster::LayoutStore for LayoutStore {
+impl hayloft_proto_rpc::cluster::LayoutStore for LayoutStore {
     async fn persist(&self, layout: &ActiveLayout) -> Result<(), String> {
         self.learn(layout).await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
     }

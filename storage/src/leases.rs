@@ -1,6 +1,6 @@
 //! Leases that decide which gateway delivers each shard of a change feed. They are kept in memory, so renewals cause no disk I/O.
 
-use hayloft_proto::message::feed::{LEASE_TTL, LeaseAction, LeaseState, Shard, UseLease};
+use hayloft_proto_rpc::message::feed::{LEASE_TTL, LeaseAction, LeaseState, Shard, UseLease};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;

@@ -2,6 +2,8 @@
 //!
 //! See the README of this crate for the map of modules and the invariants they keep.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
+
 pub mod adoption;
 pub mod arrivals;
 pub mod blocks;

@@ -5,7 +5,7 @@ use crate::blocks;
 use crate::disk::{Disk as _, RealDisk};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::id::NodeId;
-use hayloft_proto::transport::pool::Pool;
+use hayloft_proto_rpc::transport::pool::Pool;
 use rustix::fs::{Access, access};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

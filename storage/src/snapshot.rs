@@ -17,7 +17,7 @@ use crate::meta::format::{INDEX_KEY, UNTRUSTED_KEY};
 use crate::meta::{self, Batch, Engine, MetaError, Space};
 use crate::space;
 use hayloft_common::env::Env;
-use hayloft_proto::message::operate::SnapshotTaken;
+use hayloft_proto_rpc::message::operate::SnapshotTaken;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

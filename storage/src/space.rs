@@ -12,8 +12,8 @@ use crate::tables::with_row;
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::table::RowBytes;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::table::RowBytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ use crate::meta::{Batch, Engine, KeyRange, MetaError, Space};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::env::Env;
 use hayloft_common::layout::ActiveLayout;
-use hayloft_proto::message::table::WriteRows;
+use hayloft_proto_rpc::message::table::WriteRows;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

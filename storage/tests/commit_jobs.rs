@@ -6,7 +6,7 @@ use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockRefRow, ObjectRow, Row, TableId};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_proto_rpc::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitError, CommitQueue, Config, Job};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Batch, Space, View};

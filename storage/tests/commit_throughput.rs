@@ -6,7 +6,7 @@ use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{ObjectData, ObjectMetadata, ObjectRow, ObjectState};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
 use hayloft_storage::meta::Engine;
 use hayloft_storage::tables::Tables;

@@ -3,8 +3,8 @@
 use crate::support::{TestCluster, keys, object_of, read_request, short_delays, until, version};
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectData, ObjectRow};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::meta::{Batch, Space};
 use std::time::Duration;
 

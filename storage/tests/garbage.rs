@@ -13,10 +13,10 @@ use hayloft_common::schema::{
     BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectRow, PartRow, PartState, Row, TableId,
 };
 use hayloft_common::stamp::HybridClock;
-use hayloft_proto::message::table::{WriteMode, WriteRows};
-use hayloft_proto::quorum;
-use hayloft_proto::quorum::cas::{Operation, StepOutcome};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::message::table::{WriteMode, WriteRows};
+use hayloft_proto_rpc::quorum;
+use hayloft_proto_rpc::quorum::cas::{Operation, StepOutcome};
+use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::meta::Space;
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::queue::{self, Kind};
@@ -73,7 +73,7 @@ async fn replaced_and_deleted_versions_are_collected_completely() {
         let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
         let outcomes = reply.unwrap().0.outcomes;
         let floor = stamp_at(30);
-        assert_eq!(outcomes, [hayloft_proto::message::table::RowOutcome::Outdated(floor)]);
+        assert_eq!(outcomes, [hayloft_proto_rpc::message::table::RowOutcome::Outdated(floor)]);
     }
 }
 

@@ -6,11 +6,11 @@ use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange, Marker, MarkerError};
 use hayloft_common::limits::{MAX_K2V_ITEM, MAX_K2V_VALUE};
 use hayloft_common::schema::TableId;
-use hayloft_proto::message::k2v::InsertK2v;
-use hayloft_proto::quorum::k2v::{
+use hayloft_proto_rpc::message::k2v::InsertK2v;
+use hayloft_proto_rpc::quorum::k2v::{
     IndexQuery, Insert, Item, K2v, K2vError, K2vRefusal, MAX_PAGE_BYTES, RangeQuery, insert_of,
 };
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::workers::Settings;
 use std::sync::Arc;
 use std::time::Duration;

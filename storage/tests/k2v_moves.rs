@@ -5,7 +5,7 @@ use crate::support::TestCluster;
 use bytes::Bytes;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange};
-use hayloft_proto::quorum::k2v::{K2v, insert_of};
+use hayloft_proto_rpc::quorum::k2v::{K2v, insert_of};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_common::k2v::{Context, KeyRange as Keys};
 use hayloft_common::schema::{K2vItemRow, Row as _, TableId};
-use hayloft_proto::message::k2v::{
+use hayloft_proto_rpc::message::k2v::{
     K2vEntryRow, K2vInsert, ReadK2vIndex, ReadK2vRange, ReadK2vRangeReply, Want,
 };
-use hayloft_proto::quorum::k2v::item_of;
+use hayloft_proto_rpc::quorum::k2v::item_of;
 use hayloft_storage::commit::{CommitQueue, Config, Job};
 use hayloft_storage::meta::memory::MemoryDisk;
 use hayloft_storage::meta::{Batch, Engine, Space, View};

@@ -16,12 +16,12 @@ use hayloft_common::schema::{
 };
 use hayloft_common::sealing::Sealable;
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply, Selection};
-use hayloft_proto::message::sync::CollectTombstones;
-use hayloft_proto::message::table::{WriteMode, WriteRows};
-use hayloft_proto::roster::{Authority, RecoveryKey, Roster};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::reseal::{ScanRows, ScanRowsReply, Selection};
+use hayloft_proto_rpc::message::sync::CollectTombstones;
+use hayloft_proto_rpc::message::table::{WriteMode, WriteRows};
+use hayloft_proto_rpc::roster::{Authority, RecoveryKey, Roster};
+use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::meta::{Batch, Space};
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::scan;

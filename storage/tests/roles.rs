@@ -3,12 +3,12 @@
 use crate::support::{TestCluster, deleted, isolated, row_bytes};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::Message;
-use hayloft_proto::message::block::{GetBlock, PutBlock};
-use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
-use hayloft_proto::roster::{Authority, Grant, MachineKeys, RecoveryKey, Roster, Statement};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::Message;
+use hayloft_proto_rpc::message::block::{GetBlock, PutBlock};
+use hayloft_proto_rpc::message::table::{ReadRow, WriteMode, WriteRows};
+use hayloft_proto_rpc::roster::{Authority, Grant, MachineKeys, RecoveryKey, Roster, Statement};
+use hayloft_proto_rpc::transport::body::Body;
 use std::time::Duration;
 
 async fn is_forbidden(cluster: &TestCluster, message: impl Message) -> bool {

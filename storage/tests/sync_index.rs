@@ -5,7 +5,7 @@ use crate::sync_rows::{dump, object};
 use bytes::Bytes;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
-use hayloft_proto::message::table::{RowBytes, WriteMode};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
 use hayloft_storage::limits::DEFAULT_LEAF_INDEX_ROWS;
 use hayloft_storage::meta::memory::MemoryDisk;
 use hayloft_storage::meta::{Batch, Engine, KeyRange, Space};

@@ -6,7 +6,7 @@ use hayloft_common::codec;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row, Slot, TableId, sort_key};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, WriteMode};
+use hayloft_proto_rpc::message::table::{ListEntry, ListKeys, ReadRange, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Direction, Space};
 use hayloft_storage::tables::Tables;

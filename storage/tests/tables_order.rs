@@ -11,7 +11,9 @@ use hayloft_common::schema::{
     TableId, UploadRow, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRow, RowBytes, RowOutcome, WriteMode};
+use hayloft_proto_rpc::message::table::{
+    IndexCounters, ReadCounters, ReadRow, RowBytes, RowOutcome, WriteMode,
+};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Engine, Space, View};
 use hayloft_storage::tables::fingerprint::Leaves;

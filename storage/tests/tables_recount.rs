@@ -1,7 +1,7 @@
 //! A recount corrects wrong or corrupt fingerprints and counters, even if rows change before the correction is applied.
 
 use crate::support::{Dump, dump_spaces, inline_object, row_bytes, scan_all, transact};
-use hayloft_proto::message::table::{RowBytes, WriteMode};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Batch, Engine, Space, View};
 use hayloft_storage::tables::recount::{Correction, recount};

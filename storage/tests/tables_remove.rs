@@ -11,7 +11,7 @@ use hayloft_common::schema::{
     FloorRow, ManifestRow, ObjectRow, PartRow, PartState, Row, TableId, UploadRow, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
+use hayloft_proto_rpc::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Engine, KeyRange, Space, View};
 use hayloft_storage::tables::Overlay;

@@ -82,7 +82,6 @@ impl EncryptedBlock {
         let flags = if cipher == BlockCipher::ChaCha20Poly1305 { CHACHA } else { 0 }
             | if compressed.is_some() { COMPRESSED } else { 0 };
         let key = BlockKey { secret, stored_len: encrypted_len(payload.len()) as u32, flags };
-        #[cfg(feature = "testing")]
         super::ledger::record(&secret, &[], &[payload]);
         let aead = key.aead();
         let mut envelope = Vec::with_capacity(block::OVERHEAD + key.stored_len());

@@ -84,7 +84,6 @@ impl Keys {
         let digest =
             hasher.update(&(context.len() as u64).to_be_bytes()).update(context).update(value).finalize();
         let nonce: [u8; NONCE_LEN] = std::array::from_fn(|at| digest.as_bytes()[at]);
-        #[cfg(feature = "testing")]
         super::ledger::record(&keys.nonce_key, &nonce, &[context, value]);
         let mut bytes = Vec::with_capacity(value.len() + Sealed::OVERHEAD);
         bytes.extend_from_slice(&self.state.newest.to_be_bytes());

@@ -33,6 +33,9 @@ pub fn finish() -> Summary {
 }
 
 pub(super) fn record(key: &[u8], nonce: &[u8], plaintext: &[&[u8]]) {
+    if !crate::planted::IS_TEST_BUILD {
+        return;
+    }
     LEDGER.with_borrow_mut(|ledger| {
         let Some(ledger) = ledger else { return };
         let plaintext_hash = Hash::of(&plaintext.concat());

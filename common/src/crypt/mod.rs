@@ -5,7 +5,6 @@
 mod block;
 mod customer;
 mod keys;
-#[cfg(feature = "testing")]
 pub mod ledger;
 mod ring;
 mod sealed;

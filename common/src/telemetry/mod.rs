@@ -94,9 +94,17 @@ impl Telemetry {
 fn log_filter(log: &LogConfig, rust_log: Option<String>) -> Result<EnvFilter, TelemetryError> {
     let filter = rust_log.filter(|filter| !filter.trim().is_empty()).unwrap_or_else(|| log.level.clone());
     EnvFilter::builder()
-        .parse(&filter)
+        .parse(with_nested_crates(&filter))
         .inspect(|_| lazy_span::FILTER_NEEDS_SPANS.store(filter.contains('['), Ordering::Relaxed))
         .map_err(|error| TelemetryError::Filter { reason: error.to_string(), filter })
+}
+
+/// Translates the public paths of modules into the crates that define them, which is what log targets name.
+fn with_nested_crates(filter: &str) -> String {
+    let filter = filter.replace("hayloft_proto::", "hayloft_proto_rpc::");
+    ["data", "http", "api", "remote", "jobs", "admin"].iter().fold(filter, |filter, layer| {
+        filter.replace(&format!("hayloft_gateway::{layer}"), &format!("hayloft_gateway_{layer}"))
+    })
 }
 
 /// Whether spans are exported. If not, callers can skip recording expensive fields.

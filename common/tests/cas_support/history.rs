@@ -1,7 +1,7 @@
-//! A linearizability checker. It searches all orders of the operations, after Wing and Gong ("Testing and Verifying
-//! Concurrent Objects", 1993), for histories of a dozen operations on one register.
+//! The model's history of operations on one register, and its translation for the linearizability checker.
 
-use std::collections::BTreeSet;
+use hayloft_linearizability::{Call, Ended, Observation, Predicate, Verdict, linearizable};
+use std::time::Duration;
 
 /// The register's value; `None` if it is absent.
 pub(crate) type Value = Option<u8>;
@@ -50,31 +50,30 @@ pub(crate) struct HistoryEntry {
 /// Whether some sequential order of the operations produces all outcomes, starting from an empty register. Each operation must take effect between
 /// its invocation and its return.
 pub(crate) fn is_linearizable(history: &[HistoryEntry]) -> bool {
-    assert!(history.len() < 32);
-    search(history, 0, None, &mut BTreeSet::new())
+    let calls: Vec<Call> = history.iter().map(HistoryEntry::call).collect();
+    linearizable(&calls, None, usize::MAX) == Verdict::Linearizable
 }
 
-fn search(history: &[HistoryEntry], done: u32, value: Value, known: &mut BTreeSet<(u32, Value)>) -> bool {
-    let left = |i: &usize| done & (1 << i) == 0;
-    if (0..history.len()).filter(left).all(|i| history[i].outcome == Outcome::Unknown) {
-        return true;
+impl HistoryEntry {
+    fn call(&self) -> Call {
+        Call {
+            when: match self.when {
+                If::Always => Predicate::Always,
+                If::Absent => Predicate::Absent,
+                If::Is(value) => Predicate::Is(value.into()),
+                If::Never => Predicate::Never,
+            },
+            new: self.new.map(u64::from),
+            // The model's clock is exact: an operation that is invoked when another returns comes after it.
+            start: Duration::new(self.invoked as u64, 1),
+            end: Duration::new(self.returned as u64, 0),
+            ended: match self.outcome {
+                Outcome::Done => Ended::Done,
+                Outcome::Failed(saw) => Ended::Failed(Observation::Exactly(saw.map(u64::from))),
+                Outcome::Unknown => Ended::Unknown,
+            },
+        }
     }
-    if !known.insert((done, value)) {
-        return false;
-    }
-    let ends =
-        |i: usize| if history[i].outcome == Outcome::Unknown { usize::MAX } else { history[i].returned };
-    let first_end = (0..history.len()).filter(left).map(ends).min().unwrap_or(usize::MAX);
-    (0..history.len()).filter(left).filter(|i| history[*i].invoked < first_end).any(|i| {
-        let op = &history[i];
-        let after = match op.outcome {
-            // An operation with an unknown outcome may never take effect. The search covers that by leaving it until last.
-            Outcome::Done | Outcome::Unknown if op.when.holds(value) => op.new,
-            Outcome::Failed(saw) if saw == value && !op.when.holds(value) => value,
-            _ => return false,
-        };
-        search(history, done | 1 << i, after, known)
-    })
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn run(cli: &Cli) -> ExitCode {
     };
     let result =
         match &cli.command {
-            Command::Server(options) => block_on(Box::pin(server::run(options))),
+            Command::Server(options) => block_on(server::run(options)),
             Command::RecoveryKey(command) => server::key_file::run(command),
             Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
             Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),

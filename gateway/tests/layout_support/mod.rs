@@ -1,7 +1,5 @@
 //! A cluster for tests of the layout: storage nodes that gossip and agree on layouts but hold no data, and gateways,
 //! over TLS on loopback.
-use crate::domain_support::request_info;
-use crate::waiting::until;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,6 +18,8 @@ use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::{self, Core, Parts};
 use hayloft_gateway::http::server::Handler as HttpHandler;
 use hayloft_gateway::limits::DomainConfig;
+use hayloft_gateway_testing::fixtures::request_info;
+use hayloft_gateway_testing::waiting::until;
 use hayloft_proto::admin::Endpoint;
 use hayloft_proto::cluster::{Cluster, LayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};

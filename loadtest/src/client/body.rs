@@ -1,8 +1,8 @@
 //! Request bodies: bytes in memory, or generated content streamed with bounded memory.
 
-use super::content::Content;
 use super::sign::{EMPTY_SHA256, sha256_hex};
 use bytes::Bytes;
+use hayloft_loadtest_core::content::Content;
 use http_body::{Body, Frame, SizeHint};
 use std::convert::Infallible;
 use std::pin::Pin;

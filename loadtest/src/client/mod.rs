@@ -5,7 +5,6 @@
 //! in a simulation.
 
 mod body;
-mod content;
 mod error;
 mod k2v;
 mod object;
@@ -14,8 +13,8 @@ pub mod sign;
 mod xml;
 
 pub use body::Payload;
-pub use content::{CHUNK, Content};
 pub use error::{Effect, Error};
+pub use hayloft_loadtest_core::content::{CHUNK, Content};
 pub use k2v::{Item, K2v};
 pub use object::{Download, Head, If};
 pub use xml::{CommonPrefix, ListPage, ListedObject};

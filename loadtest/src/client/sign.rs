@@ -3,9 +3,9 @@
 //! Written from AWS's description of the algorithm and checked against its published examples; it shares no code
 //! with the gateway, so that a mistake on one side cannot hide a mistake on the other.
 
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use aws_lc_rs::hmac;
+use hayloft_common::sha256::Sha256;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
 
 /// The placeholder for the payload hash of an unsigned body.
@@ -57,10 +57,7 @@ pub fn sha256_hex(data: &[u8]) -> String {
 }
 
 fn hmac(key: &[u8], message: &str) -> Vec<u8> {
-    // HMAC accepts keys of any length, so the empty fallback is unreachable.
-    Hmac::<Sha256>::new_from_slice(key)
-        .map(|mac| mac.chain_update(message.as_bytes()).finalize().into_bytes().to_vec())
-        .unwrap_or_default()
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message.as_bytes()).as_ref().to_vec()
 }
 
 /// The value of the `Authorization` header. `date` is `YYYYMMDD'T'HHMMSS'Z'`, the same as in `x-amz-date`.

@@ -7,12 +7,13 @@ mod links;
 mod owner;
 mod process;
 mod roster;
-mod usage;
 
+pub use hayloft_loadtest_core::usage::{
+    Usage, block_usage, disk_usage, file_lengths, machine_disk_free, reset_peak, usage_of,
+};
 pub use links::{Links, ProxyEndpoint, Rule};
 pub use process::{Daemon, Processes, find_program, is_running, kill_now, terminate};
 pub use roster::Enrolment;
-pub use usage::{Usage, block_usage, disk_usage, file_lengths, machine_disk_free, reset_peak, usage_of};
 
 use crate::client::Settings;
 use anyhow::{Context as _, Result, ensure};

@@ -1,10 +1,11 @@
 //! The mixed workload: puts of all sizes, overwrites, deletes, multipart uploads and reads on shared keys.
 
 use super::Keys;
-use super::context::{WorkloadContext, run_concurrently};
+use super::context::WorkloadContext;
 use super::object::{Retries, observe, observe_head};
 use crate::check;
 use crate::client::{Content, Payload};
+use hayloft_loadtest_core::tasks::run_concurrently;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt as _, SeedableRng as _};
 

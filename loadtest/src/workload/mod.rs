@@ -9,7 +9,8 @@ mod keys;
 mod mixed;
 mod object;
 
-pub use context::{Failure, WorkloadContext, run_concurrently};
+pub use context::{Failure, WorkloadContext};
+pub use hayloft_loadtest_core::tasks::run_concurrently;
 pub use keys::Keys;
 pub use mixed::{Mix, mixed};
 pub use object::{Observed, observe};

@@ -11,9 +11,9 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::TableId;
 use hayloft_common::schema::feed::Watermarks;
-use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
-use hayloft_proto::message::k2v::K2vInsert;
-use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_proto_rpc::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto_rpc::message::k2v::K2vInsert;
+use hayloft_proto_rpc::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 
 /// An atomic write: rows, entries in keyspaces other than the tables, and optionally a step that depends on the stored state.
 #[derive(Clone, Debug)]

@@ -11,12 +11,10 @@
 //! successful [`Disk::sync_dir`] of its directory; a rename replaces its target atomically. Any other change may be lost, reordered or partly
 //! applied.
 
-#[cfg(feature = "testing")]
 mod memory;
 mod preallocation;
 mod real;
 
-#[cfg(feature = "testing")]
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 

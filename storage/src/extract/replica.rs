@@ -8,7 +8,7 @@ use hayloft_common::codec;
 use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Holdings, Partition, PartitionState};
-use hayloft_proto::roster::Roster;
+use hayloft_proto_rpc::roster::Roster;
 use parking_lot::Mutex;
 use std::sync::Arc;
 

@@ -21,8 +21,8 @@ use hayloft_common::crypt::{Generation, KeyState, Keys, MAX_GENERATION, PLAINTEX
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_common::sealing::generation_of;
-use hayloft_proto::roster::file::SavedRoster;
-use hayloft_proto::roster::{RecoveryKey, Roster};
+use hayloft_proto_rpc::roster::file::SavedRoster;
+use hayloft_proto_rpc::roster::{RecoveryKey, Roster};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

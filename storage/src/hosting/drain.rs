@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::workers::Background;
 use crate::workers::repair::former_members::complete_on_replicas;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
-use hayloft_proto::error::RpcError;
+use hayloft_proto_rpc::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use super::status::{ClusterState, PeerConnection};
 use crate::node::{Control, Node};
 use crate::workers::Background;
 use hayloft_common::id::NodeId;
-use hayloft_proto::error::Refusal;
-use hayloft_proto::membership::one_way::Direction;
+use hayloft_proto_rpc::error::Refusal;
+use hayloft_proto_rpc::membership::one_way::Direction;
 use std::collections::BTreeSet;
 
 /// A gateway that has not announced itself for this many seconds counts as disconnected. An idle gateway announces every 120 seconds.

@@ -10,7 +10,7 @@ use crate::tables::k2v::Changed;
 use hayloft_common::codec;
 use hayloft_common::k2v::{Context, KeyRange};
 use hayloft_common::schema::K2vItemRow;
-use hayloft_proto::message::k2v::{K2vWatch, K2vWatched};
+use hayloft_proto_rpc::message::k2v::{K2vWatch, K2vWatched};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::meta::memory::MemoryDisk;
 use hayloft_common::layout::Layout;
-use hayloft_proto::cluster::LayoutStore as _;
+use hayloft_proto_rpc::cluster::LayoutStore as _;
 
 const PARAMETERS: Parameters =
     Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };

@@ -20,7 +20,6 @@ pub(crate) mod copy;
 pub mod error;
 pub mod fjall;
 pub mod format;
-#[cfg(feature = "testing")]
 pub mod memory;
 pub mod range;
 pub mod space;

@@ -11,7 +11,7 @@ use crate::meta::{Batch, MetaError, Space, View};
 use crate::write_ahead::Checkpoints;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
-use hayloft_proto::error::RpcError;
+use hayloft_proto_rpc::error::RpcError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;

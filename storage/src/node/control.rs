@@ -14,9 +14,9 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, PartitionState};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_proto::cluster::Cluster;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::membership::Membership;
+use hayloft_proto_rpc::cluster::Cluster;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::membership::Membership;
 use std::sync::Arc;
 
 /// The node's view of the cluster, against which requests are admitted.

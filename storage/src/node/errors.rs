@@ -4,7 +4,7 @@ use crate::blocks::BlockError;
 use crate::commit::CommitError;
 use crate::meta::MetaError;
 use crate::tables::TablesError;
-use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 
 impl From<MetaError> for RpcError {
     fn from(error: MetaError) -> Self {

@@ -20,7 +20,7 @@ pub use staged::StagedRows;
 
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
-use hayloft_proto::error::RpcError;
+use hayloft_proto_rpc::error::RpcError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::tables::{Tables, TablesError};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use serde_bytes::ByteBuf;
 use std::sync::{Arc, OnceLock};
 

@@ -13,8 +13,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::{StorageClass, placement_hash_of_block};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::block::Spool;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::block::Spool;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A node's actual and target share of a referenced block.

@@ -10,7 +10,7 @@ use super::error::RecoveryError;
 use crate::blocks::{BlockStore, DiskId};
 use crate::meta::Snapshot;
 use hayloft_common::env::Env;
-use hayloft_proto::watched::Watched;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) struct DiskTask {
     env: Env,
     progress: Mutex<Progress>,
     /// Whether the catalog is being read, or a state written.
-    is_busy: Watched<bool>,
+    is_busy: watch::Sender<bool>,
 }
 
 impl DiskTask {
@@ -72,7 +72,7 @@ impl DiskTask {
             retry_at: Duration::ZERO,
             error: None,
         });
-        let task = Arc::new(Self { id, store, env, progress, is_busy: Watched::new(false) });
+        let task = Arc::new(Self { id, store, env, progress, is_busy: watch::Sender::new(false) });
         task.load();
         task
     }

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use hayloft_common::config::WorkerSettings;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::message::recovery::RecoveryStatus;
+use hayloft_proto_rpc::message::recovery::RecoveryStatus;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 use super::catalog::{Catalog, State};
 use crate::meta::{Batch, Engine, MetaError, Space, View};
 use hayloft_common::codec::{self, Format};
-use hayloft_proto::message::recovery::RecoveryPoint;
+use hayloft_proto_rpc::message::recovery::RecoveryPoint;
 use serde::{Deserialize, Serialize};
 
 /// The key of the record in [`Space::Node`].

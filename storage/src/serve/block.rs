@@ -30,16 +30,16 @@ use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{BlockRefRow, TableId, placement_hash_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, slice};
-use hayloft_proto::cluster::Cluster;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message;
-use hayloft_proto::message::block::{
+use hayloft_proto_rpc::cluster::Cluster;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message;
+use hayloft_proto_rpc::message::block::{
     FindBlock, FoundBlock, GetBlock, GetSlice, PassBlock, PassBlockReply, PutBlock, PutWhole, ReferBlocks,
     ReferBlocksReply, ReportBlock,
 };
-use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead, ReadIncomplete};
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows, WriteRowsReply};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead, ReadIncomplete};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode, WriteRows, WriteRowsReply};
+use hayloft_proto_rpc::transport::body::Body;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};

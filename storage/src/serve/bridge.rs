@@ -1,7 +1,7 @@
 //! Handlers for this node's role as a *bridge*, which relays connections between members that cannot reach each other directly.
 
 use super::{HandlerResult, Request, Service, reply};
-use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
+use hayloft_proto_rpc::message::bridge::{AwaitCallers, OpenBridge};
 
 impl Service {
     pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> HandlerResult {

@@ -5,9 +5,9 @@ use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::commit::Job;
 use crate::tables::promise;
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::cas::{AcceptRow, AcceptRowReply, PrepareRow, ReadPromises, ReleasePromises};
-use hayloft_proto::message::table::{WriteMode, WriteRows};
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::cas::{AcceptRow, AcceptRowReply, PrepareRow, ReadPromises, ReleasePromises};
+use hayloft_proto_rpc::message::table::{WriteMode, WriteRows};
 
 /// The maximum number of ballots in one release request.
 const MAX_BALLOTS: usize = 1000;

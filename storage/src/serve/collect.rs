@@ -13,13 +13,13 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{ObjectRow, Row, RowError, TableId, placement_hash_of_block};
 use hayloft_common::times::MESSAGE_LIFETIME;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::sync::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::sync::{
     AreQueued, AreQueuedReply, CollectTombstones, ExchangeRounds, HoldTombstones, HoldTombstonesReply,
     MAX_ARE_QUEUED, MAX_READ_HEADS, MAX_REFERENCES, MAX_TOMBSTONES, MAX_WORK_DONE, ReadHeads, ReadHeadsReply,
     ReadRenewals, ReadRenewalsReply, WorkDone,
 };
-use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 

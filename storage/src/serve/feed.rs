@@ -10,11 +10,11 @@ use hayloft_common::codec;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::schema::feed::{FeedEntry, FeedRow, MAX_SUBSCRIBER};
 use hayloft_common::schema::{TableId, placement_hash_of};
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::feed::{
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::feed::{
     AWAIT_TIME, AwaitChange, CountEvents, LeaseAction, MAX_LEASE_STATUS, ReadEvents, Shard, UseLease, Watched,
 };
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode, WriteRows};
 
 impl Service {
     fn check_shard(&self, shard: Shard) -> Result<(), RpcError> {

@@ -1,7 +1,7 @@
 //! Lets a gateway on this machine share the node's bandwidth limits: the gateway reports its traffic, and the reply says how long it must pause.
 
 use super::{HandlerResult, Request, Service, reply};
-use hayloft_proto::message::flow::{Pause, ReportUsage};
+use hayloft_proto_rpc::message::flow::{Pause, ReportUsage};
 
 impl Service {
     pub(super) async fn report_usage(&self, Request { message, .. }: Request<ReportUsage>) -> HandlerResult {

@@ -1,5 +1,5 @@
 //! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
-//! (`hayloft_proto::quorum::k2v`).
+//! (`hayloft_proto_rpc::quorum::k2v`).
 //!
 //! A *dot* identifies one write of a K2V item by a writer ID and a timestamp.
 
@@ -16,14 +16,14 @@ use hayloft_common::layout::Partition;
 use hayloft_common::limits::{MAX_K2V_KEY, MAX_K2V_VALUE};
 use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::k2v::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::k2v::{
     InsertK2v, InsertK2vReply, K2vCounts, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply,
     ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals, ReadK2vTotalsReply, WatchK2v,
     WatchK2vReply,
 };
-use hayloft_proto::message::table::{RowBytes, WriteMode};
-use hayloft_proto::quorum::k2v::{PlacedRow, write_batch};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
+use hayloft_proto_rpc::quorum::k2v::{PlacedRow, write_batch};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -8,10 +8,10 @@ use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::workers::repair::{backlog, block_scan};
 use hayloft_common::layout::{Partition, StagedChanges};
 use hayloft_common::schema::TableId;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::membership::one_way::Direction as LinkDirection;
-use hayloft_proto::message::block::ShareStats;
-use hayloft_proto::message::membership::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::membership::one_way::Direction as LinkDirection;
+use hayloft_proto_rpc::message::block::ShareStats;
+use hayloft_proto_rpc::message::membership::{
     AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
     NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout, ReadReport, ReadStatus,
     StageChanges,

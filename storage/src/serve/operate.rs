@@ -8,12 +8,12 @@ use crate::workers::on_demand;
 use crate::workers::repair::{resync, scrub};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockRefRow, Row as _, TableId};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::operate::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::operate::{
     BlockErrors, BlockInfo, LaunchRepair, ListBlockErrors, ListWorkers, ReadBlockInfo, ReadFindings,
     ReadVariables, ReferenceInfo, RetryBlocks, SetVariable, TakeSnapshot, Variables, WorkerInfo,
 };
-use hayloft_proto::message::table::ReadRange;
+use hayloft_proto_rpc::message::table::ReadRange;
 use std::collections::BTreeMap;
 
 /// The maximum number of references listed for one block.

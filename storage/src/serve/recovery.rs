@@ -4,11 +4,11 @@
 use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::BlockError;
 use crate::recovery::RecoveryError;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::recovery::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::recovery::{
     EnablePoints, FULL_DISK_REMEDY, ReadRecovery, ReleasePoints, TakePoint,
 };
-use hayloft_proto::release_order;
+use hayloft_proto_rpc::release_order;
 
 const SHARED_SECRET_ERROR: &str = "a node that is configured with rpc_secret accepts no such order: stop it, and run `hayloft storage release-points` on its machine";
 

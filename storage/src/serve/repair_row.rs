@@ -5,9 +5,9 @@ use crate::commit::Job;
 use crate::node::{Node, Rows};
 use hayloft_common::hash::Hash;
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
+use hayloft_proto_rpc::transport::body::Body;
 
 pub(super) fn is_damaged<T>(read: &Result<T, RpcError>) -> bool {
     matches!(read, Err(RpcError::Remote { code: RemoteCode::Corrupt, .. }))

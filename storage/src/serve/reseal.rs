@@ -8,7 +8,7 @@ use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::tables::{scan, staged};
 use hayloft_common::layout::Partition;
-use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply};
+use hayloft_proto_rpc::message::reseal::{ScanRows, ScanRowsReply};
 use std::collections::BTreeSet;
 
 impl Service {

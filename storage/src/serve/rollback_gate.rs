@@ -9,11 +9,11 @@ use crate::node::Node;
 use crate::workers::gc::rollback;
 use hayloft_common::id::NodeId;
 use hayloft_common::watch;
-use hayloft_proto::message::Message as _;
-use hayloft_proto::message::cas::PrepareRow;
-use hayloft_proto::message::k2v::{ReadK2vItems, ReadK2vRange};
-use hayloft_proto::message::reseal::ScanRows;
-use hayloft_proto::message::table::{ListKeys, ReadRange, ReadRow};
+use hayloft_proto_rpc::message::Message as _;
+use hayloft_proto_rpc::message::cas::PrepareRow;
+use hayloft_proto_rpc::message::k2v::{ReadK2vItems, ReadK2vRange};
+use hayloft_proto_rpc::message::reseal::ScanRows;
+use hayloft_proto_rpc::message::table::{ListKeys, ReadRange, ReadRow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -7,11 +7,11 @@ use async_trait::async_trait;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Role, StagedChanges};
 use hayloft_common::stamp::HybridClock;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::Senders;
-use hayloft_proto::message::membership::{MergeRoster, PeerInfo, SyncRoster};
-use hayloft_proto::roster::MemberRole;
-use hayloft_proto::transport::join::Registrar;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::Senders;
+use hayloft_proto_rpc::message::membership::{MergeRoster, PeerInfo, SyncRoster};
+use hayloft_proto_rpc::roster::MemberRole;
+use hayloft_proto_rpc::transport::join::Registrar;
 use std::sync::atomic::Ordering;
 
 impl Service {

@@ -12,8 +12,8 @@ use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::placement_hash_of_block;
 use hayloft_common::{block, fragment};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
 
 /// Blocks of one request that are read at once.
 const CONCURRENT_READS: usize = 2;

@@ -12,12 +12,12 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId, placement_hash_of, placement_hash_of_block};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::Senders;
-use hayloft_proto::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
-use hayloft_proto::message::table::{WriteMode, WriteRows};
-use hayloft_proto::quorum::cas;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::Senders;
+use hayloft_proto_rpc::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
+use hayloft_proto_rpc::message::table::{WriteMode, WriteRows};
+use hayloft_proto_rpc::quorum::cas;
+use hayloft_proto_rpc::transport::body::Body;
 use tokio::sync::RwLockReadGuard;
 
 fn is_put_of_object(write: &WriteRows) -> bool {

@@ -3,7 +3,7 @@
 
 use super::{HandlerResult, Request, Service, reply};
 use hayloft_common::schema::placement_hash_of;
-use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
+use hayloft_proto_rpc::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
 
 impl Service {
     pub(super) async fn read_stale_row(

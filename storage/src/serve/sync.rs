@@ -11,8 +11,8 @@ use super::{HandlerResult, Request, Service, check_at_most, reply, undecided};
 use crate::node::Rows;
 use crate::tables::compare;
 use hayloft_common::layout::Partition;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::sync::{
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::sync::{
     LeavesReply, MAX_HAVE, MAX_TOTALS, ReadLeaves, ReadTotals, SumReferences, SyncRows, Totals,
 };
 

@@ -14,9 +14,9 @@ use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_common::sealing::Sealable as _;
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::Senders;
-use hayloft_proto::message::table::{
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::Senders;
+use hayloft_proto_rpc::message::table::{
     ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
     WriteMode, WriteRows, WriteRowsReply,
 };

@@ -10,9 +10,9 @@ use crate::node::StagedRow;
 use crate::tables::reaction::React as _;
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId, placement_hash_of};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::feed::Shard;
-use hayloft_proto::message::table::{ListEntry, ListKeysReply, ReadRow, RowBytes, WriteMode};
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::feed::Shard;
+use hayloft_proto_rpc::message::table::{ListEntry, ListKeysReply, ReadRow, RowBytes, WriteMode};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 

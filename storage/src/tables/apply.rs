@@ -13,7 +13,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{FloorRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode};
+use hayloft_proto_rpc::message::table::{RowBytes, RowOutcome, WriteMode};
 
 /// The result of applying a request's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

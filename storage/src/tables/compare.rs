@@ -21,7 +21,7 @@ use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
-use hayloft_proto::message::sync::{MAX_HAVE, RowSum, SyncRows, SyncRowsReply};
+use hayloft_proto_rpc::message::sync::{MAX_HAVE, RowSum, SyncRows, SyncRowsReply};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 

@@ -19,8 +19,8 @@ use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, RowSta
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
-use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto_rpc::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 use serde_bytes::ByteBuf;
 
 /// The state of a row on this replica. `direct` means that the row came from its writer, rather than from another replica.

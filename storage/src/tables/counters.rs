@@ -10,8 +10,8 @@ use super::{Overlay, TablesError};
 use crate::meta::{KeyRange, Space, View};
 use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
-use hayloft_proto::message::k2v::K2vCounts;
-use hayloft_proto::message::table::IndexCounters;
+use hayloft_proto_rpc::message::k2v::K2vCounts;
+use hayloft_proto_rpc::message::table::IndexCounters;
 use std::collections::BTreeMap;
 
 impl Format for Counts {

@@ -11,7 +11,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectData, ObjectRow, Row, TableId};
-use hayloft_proto::message::sync::{ReferenceSums, SumReferences};
+use hayloft_proto_rpc::message::sync::{ReferenceSums, SumReferences};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

@@ -13,10 +13,10 @@ use hayloft_common::codec;
 use hayloft_common::schema::feed::{FeedEntry, FeedRow, Watermarks};
 use hayloft_common::schema::{ObjectRow, TableId};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::feed::{
+use hayloft_proto_rpc::message::feed::{
     CountEvents, EventCount, EventPage, ReadEvents, Shard, StoredEvent, Watched,
 };
-use hayloft_proto::message::table::RowBytes;
+use hayloft_proto_rpc::message::table::RowBytes;
 
 const FEED: Space = Space::Table(TableId::Feed);
 /// The most events that one request counts: about 50 ms.

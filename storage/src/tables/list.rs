@@ -18,7 +18,7 @@ use super::{Tables, TablesError, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::schema::{TableId, sort_key};
-use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
+use hayloft_proto_rpc::message::table::{ListEntry, ListKeys, ListKeysReply};
 use serde_bytes::ByteBuf;
 
 /// The maximum number of rows examined for one page.

@@ -2,7 +2,7 @@
 //! data.
 
 use bytes::Bytes;
-use hayloft_proto::message::table::{MAX_OMITTED, OmittedRun};
+use hayloft_proto_rpc::message::table::{MAX_OMITTED, OmittedRun};
 
 /// The number of tombstones per digest (a run). A gateway can use a page up to the first run on which the replicas differ.
 const RUN_LENGTH: usize = 4096;

@@ -11,8 +11,8 @@ use hayloft_common::cas::{Acceptor, supports_cas};
 use hayloft_common::codec;
 use hayloft_common::schema::TableId;
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::cas::{MAX_PROMISES, Promises};
-use hayloft_proto::message::table::ReadRow;
+use hayloft_proto_rpc::message::cas::{MAX_PROMISES, Promises};
+use hayloft_proto_rpc::message::table::ReadRow;
 use serde_bytes::ByteBuf;
 
 /// The key of the promises of the row of `table` stored at `row_key`: the partition, the table, the rest of the row's key.

@@ -9,7 +9,7 @@ use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row, TableId, sort_key};
-use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
+use hayloft_proto_rpc::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
 use serde_bytes::ByteBuf;
 
 /// The suffix that follows the object key in the sort key of an object's own row.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row, TableId};
 use hayloft_common::sealing::Sealable;
-use hayloft_proto::message::reseal::{Cursor, ScanRows, ScanRowsReply, Selection};
-use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto_rpc::message::reseal::{Cursor, ScanRows, ScanRowsReply, Selection};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 use std::collections::BTreeSet;
 
 /// A page ends after this many rows or bytes in the reply. The gateway must write them back within `REPAIR_MAX_AGE`.

@@ -8,7 +8,7 @@ use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
 use hayloft_common::schema::{ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::sealing::Sealable as _;
-use hayloft_proto::message::table::{ReadRow, WriteRows};
+use hayloft_proto_rpc::message::table::{ReadRow, WriteRows};
 
 const PREFIX: &[u8] = b"staged rows:";
 /// Stores the newest key generation for which a rotation scan ran on this node. Every row applied before that scan is durable.

@@ -5,7 +5,7 @@ use crate::commit::CommitError;
 use crate::meta::MetaError;
 use crate::tables::TablesError;
 use hayloft_common::fragment::FragmentError;
-use hayloft_proto::error::RpcError;
+use hayloft_proto_rpc::error::RpcError;
 
 /// A failed step. It is counted, reported, and retried after a pause.
 #[derive(Debug, thiserror::Error)]

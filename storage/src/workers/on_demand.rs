@@ -6,7 +6,7 @@ use crate::workers::disks::{compaction, metadata_compaction, rebalance, staged_r
 use crate::workers::gc::reference_scan;
 use crate::workers::layout::layout_sync;
 use crate::workers::{Background, WorkerError};
-use hayloft_proto::message::operate::Repair;
+use hayloft_proto_rpc::message::operate::Repair;
 use std::sync::Arc;
 
 /// Starts a repair.

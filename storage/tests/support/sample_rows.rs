@@ -8,7 +8,7 @@ use hayloft_common::schema::{
     ObjectVersion, PartVersion, Row, Slot, StorageClass, UploadRow, UploadState, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 16]);
 /// An ETag of realistic length.

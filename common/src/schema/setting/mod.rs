@@ -57,8 +57,7 @@ use crate::crdt::{Crdt, LwwMap};
 use crate::crypt::Sealed;
 use crate::id::BucketId;
 use crate::limits::{MAX_ROW_SIZE, MAX_SETTING};
-use erased_serde::Deserializer;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_bytes::ByteBuf;
 
 /// The number of settings that are always tiny: request payment, acceleration, ownership, public access and versioning. The compile-time
@@ -72,6 +71,16 @@ macro_rules! settings {
         /// All bucket settings.
         pub static SETTINGS: &[Kind] = &[$(Kind::of::<$setting>()),*];
         const _: () = assert!(([$($setting::NUMBER),*].len() - TINY_SETTINGS) * MAX_SETTING < MAX_ROW_SIZE);
+
+        impl Kind {
+            /// Validates a document from any deserializer, and encodes it for storage.
+            pub fn encode<'de>(&self, document: impl Deserializer<'de>) -> Result<Vec<u8>, Refusal> {
+                match self.number {
+                    $($setting::NUMBER => transcode::<$setting>(document),)*
+                    _ => Err(Refusal::Malformed(format!("`{}` cannot be set by a document", self.name))),
+                }
+            }
+        }
     };
 }
 
@@ -101,6 +110,10 @@ pub fn encode<S: Setting>(setting: &S) -> Result<Vec<u8>, Refusal> {
     if json.len() > MAX_SETTING { Err(Refusal::TooLarge { len: json.len() }) } else { Ok(json) }
 }
 
+fn transcode<'de, S: Setting>(document: impl Deserializer<'de>) -> Result<Vec<u8>, Refusal> {
+    encode(&S::deserialize(document).map_err(|e| Refusal::Malformed(e.to_string()))?)
+}
+
 /// [`Setting::requirement`] of a stored document. `None` also for an unknown setting number.
 pub fn requirement(number: u16, document: &[u8]) -> Option<Requirement> {
     let unlisted = [Kind::of::<Origin>(), Kind::of::<DefaultClass>()];
@@ -114,32 +127,22 @@ pub struct Kind {
     pub name: &'static str,
     /// The root element of its document in S3.
     pub element: &'static str,
-    read: fn(&mut dyn Deserializer<'_>) -> Result<Vec<u8>, Refusal>,
     requirement: fn(&[u8]) -> Option<Requirement>,
 }
 
 impl Kind {
     const fn of<S: Setting>() -> Self {
-        let read = |document: &mut dyn Deserializer<'_>| {
-            let setting = erased_serde::deserialize::<S>(document);
-            encode(&setting.map_err(|e| Refusal::Malformed(e.to_string()))?)
-        };
         let requirement = |json: &[u8]| serde_json::from_slice::<S>(json).ok()?.requirement();
-        Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, read, requirement }
+        Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, requirement }
     }
 
     pub fn named(name: &str) -> Option<&'static Self> {
         SETTINGS.iter().find(|kind| kind.name == name)
     }
 
-    /// Validates a document from any deserializer, and encodes it for storage.
-    pub fn encode(&self, document: &mut dyn Deserializer<'_>) -> Result<Vec<u8>, Refusal> {
-        (self.read)(document)
-    }
-
     /// As [`Kind::encode`], for a JSON document.
     pub fn encode_json(&self, json: &[u8]) -> Result<Vec<u8>, Refusal> {
-        self.encode(&mut <dyn Deserializer<'_>>::erase(&mut serde_json::Deserializer::from_slice(json)))
+        self.encode(&mut serde_json::Deserializer::from_slice(json))
     }
 }
 

@@ -5,7 +5,7 @@ use hayloft_common::codec;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Item, WriterId};
 use hayloft_common::schema::{K2vItemRow, Row};
-use hayloft_proto::message::k2v::{K2vInsert, K2vRefusal};
+use hayloft_proto_rpc::message::k2v::{K2vInsert, K2vRefusal};
 
 /// Issues a dot: a writer ID and a timestamp that identify a write. The timestamp exceeds the writer's earlier dots and the lower bound that the
 /// callback returns for the writer. Returns `None` if no such timestamp is available.

@@ -13,11 +13,11 @@ use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange as Keys, LogId, Marker};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{K2vItemRow, TableId};
-use hayloft_proto::message::k2v::{
+use hayloft_proto_rpc::message::k2v::{
     K2vCounts, K2vEntry, K2vEntryRow, K2vWatch, K2vWatched, ReadK2vIndex, ReadK2vItems, ReadK2vItemsReply,
     ReadK2vRange, ReadK2vRangeReply, Want,
 };
-use hayloft_proto::quorum::k2v::row_hash;
+use hayloft_proto_rpc::quorum::k2v::row_hash;
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 

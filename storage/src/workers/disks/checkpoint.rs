@@ -10,7 +10,7 @@ use crate::write_ahead::{self, CheckpointUpdate, Recovery, RedoRecord};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::schema::placement_hash_of_block;
-use hayloft_proto::error::RpcError;
+use hayloft_proto_rpc::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
 

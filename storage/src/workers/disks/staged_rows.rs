@@ -25,14 +25,14 @@ use hayloft_common::schema::{
 };
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, fragment};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::block::PutBlock;
-use hayloft_proto::message::cas::PrepareRow;
-use hayloft_proto::message::sync::HaveBlocks;
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
-use hayloft_proto::quorum::fetch;
-use hayloft_proto::quorum::{self, QuorumError, Verdict};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::block::PutBlock;
+use hayloft_proto_rpc::message::cas::PrepareRow;
+use hayloft_proto_rpc::message::sync::HaveBlocks;
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_proto_rpc::quorum::fetch;
+use hayloft_proto_rpc::quorum::{self, QuorumError, Verdict};
+use hayloft_proto_rpc::transport::body::Body;
 use std::sync::Arc;
 use std::time::Duration;
 

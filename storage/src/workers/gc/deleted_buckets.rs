@@ -10,9 +10,9 @@ use crate::workers::support::pull;
 use hayloft_common::codec;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::{BucketRow, ObjectRow, ObjectState, Row as _, TableId, placement_hash_of};
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::feed::Shard;
-use hayloft_proto::message::table::{MAX_OMITTED, ReadRange, RowBytes};
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::feed::Shard;
+use hayloft_proto_rpc::message::table::{MAX_OMITTED, ReadRange, RowBytes};
 use std::sync::Arc;
 
 const PAGE_ROWS: u32 = 500;

@@ -22,8 +22,8 @@ use hayloft_common::schema::{
     ObjectRow, PartRow, PartState, Row, TableId, UploadRow, index_partition_key, sort_key,
 };
 use hayloft_common::stamp::{MAX_MICROS, Stamp};
-use hayloft_proto::message::sync::ReadHeads;
-use hayloft_proto::message::table::{ReadRange, RowBytes};
+use hayloft_proto_rpc::message::sync::ReadHeads;
+use hayloft_proto_rpc::message::table::{ReadRange, RowBytes};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::time::Duration;

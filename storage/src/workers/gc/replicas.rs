@@ -5,9 +5,8 @@ use futures::future::join_all;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::Message;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::Message;
 use std::sync::Arc;
 
 /// A node's rank among a partition's replicas: the current set first, then the nodes that are leaving it.
@@ -34,22 +33,7 @@ pub(super) async fn call_all<M: Message>(
     nodes: &[NodeId],
     message: &M,
 ) -> Result<Vec<M::Reply>, RpcError> {
-    let calls = nodes.iter().map(|peer| async move {
-        let result = node.control.cluster.call_at(epoch, *peer, message, Body::empty(), CALL_DEADLINE).await;
-        result.map(|(reply, _)| reply)
-    });
-    let mut replies = Vec::with_capacity(nodes.len());
-    let mut failed = None;
-    for response in join_all(calls).await {
-        match response {
-            Ok(reply) => replies.push(reply),
-            Err(error) => {
-                if let RpcError::StaleEpoch { layout } = &error {
-                    node.control.cluster.learn_encoded(layout).await;
-                }
-                failed.get_or_insert(error);
-            }
-        }
-    }
-    failed.map_or(Ok(replies), Err)
+    let calls =
+        nodes.iter().map(|peer| node.control.cluster.request_at(epoch, *peer, message, CALL_DEADLINE));
+    join_all(calls).await.into_iter().collect()
 }

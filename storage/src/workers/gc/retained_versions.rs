@@ -15,8 +15,8 @@ use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, ObjectVersion, Row as _, TableId};
 use hayloft_common::stamp::HybridClock;
-use hayloft_proto::message::table::{ReadRow, RowBytes};
-use hayloft_proto::quorum::cas::{Operation, StepOutcome};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
+use hayloft_proto_rpc::quorum::cas::{Operation, StepOutcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -10,9 +10,9 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::times::CALL_DEADLINE;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::sync::ExchangeRounds;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::sync::ExchangeRounds;
+use hayloft_proto_rpc::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{Row, TableId};
-use hayloft_proto::message::sync::{CollectTombstones, HoldTombstones, MAX_TOMBSTONES, RowHash};
+use hayloft_proto_rpc::message::sync::{CollectTombstones, HoldTombstones, MAX_TOMBSTONES, RowHash};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

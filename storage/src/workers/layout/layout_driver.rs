@@ -9,14 +9,14 @@
 //! only the first few reachable nodes dial the nodes that a phase waits for, to find out which are down. The others check less often.
 //!
 //! The worker also publishes this node's progress, and makes the node distrust its metadata if that was rolled back
-//! ([`Membership::newer_incarnation`](hayloft_proto::membership::Membership::newer_incarnation)). It sleeps while nothing changes.
+//! ([`Membership::newer_incarnation`](hayloft_proto_rpc::membership::Membership::newer_incarnation)). It sleeps while nothing changes.
 
 use crate::node::Node;
 use crate::workers::disks::missing_disk;
 use crate::workers::start as start_worker;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::{ActiveLayout, WaitReason, waits_for};
-use hayloft_proto::membership::layout_consensus::Agreement;
+use hayloft_proto_rpc::membership::layout_consensus::Agreement;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use crate::workers::state::resync_progress::is_indexed;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::placement_hash_of_block;
-use hayloft_proto::message::membership::ToFetch;
+use hayloft_proto_rpc::message::membership::ToFetch;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;

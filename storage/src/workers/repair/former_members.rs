@@ -12,10 +12,10 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::sync::{HaveBlocks, ReadIncomplete};
-use hayloft_proto::roster::MemberRole;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::sync::{HaveBlocks, ReadIncomplete};
+use hayloft_proto_rpc::roster::MemberRole;
+use hayloft_proto_rpc::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::TableId;
-use hayloft_proto::message::sync::HaveBlocks;
+use hayloft_proto_rpc::message::sync::HaveBlocks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -6,9 +6,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::placement_hash_of_block;
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::sync::HaveBlocks;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::message::sync::HaveBlocks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -45,12 +43,10 @@ pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> R
     }
     let calls = by_holder.into_iter().map(async |(holder, indexes)| {
         let blocks = indexes.iter().map(|i| tasks[*i].block).collect();
-        let response =
-            node.control.cluster.call(holder, &HaveBlocks { blocks }, Body::empty(), QUERY_DEADLINE).await;
-        if let Err(RpcError::StaleEpoch { layout }) = &response {
-            node.control.cluster.learn_encoded(layout).await;
-        }
-        (indexes, response.map(|(reply, _)| reply.shares()).unwrap_or_default())
+        let cluster = &node.control.cluster;
+        let epoch = cluster.layout().epoch;
+        let response = cluster.request_at(epoch, holder, &HaveBlocks { blocks }, QUERY_DEADLINE).await;
+        (indexes, response.map(|reply| reply.shares()).unwrap_or_default())
     });
     let mut shares_by_task: Vec<Vec<Share>> = vec![Vec::new(); tasks.len()];
     for (indexes, shares) in futures::future::join_all(calls).await {

@@ -16,7 +16,7 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_common::schema::TableId;
-use hayloft_proto::message::sync::MAX_TOTALS;
+use hayloft_proto_rpc::message::sync::MAX_TOTALS;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use crate::workers::state::resync_progress::FetchRate;
 use hayloft_common::codec;
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
-use hayloft_proto::message::block::ShareStats;
+use hayloft_proto_rpc::message::block::ShareStats;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

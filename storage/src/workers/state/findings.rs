@@ -3,7 +3,7 @@
 
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
-use hayloft_proto::message::operate::Findings;
+use hayloft_proto_rpc::message::operate::Findings;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 //! gateways include it.
 
 use crate::blocks::SpaceLimit;
-use hayloft_proto::message::membership::HostingSummary;
+use hayloft_proto_rpc::message::membership::HostingSummary;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostState {

@@ -4,7 +4,7 @@ use crate::meta::{Direction, Space, Step, View};
 use crate::tables::TablesError;
 use crate::tables::queue::{self, Kind};
 use hayloft_common::hash::Hash;
-use hayloft_proto::message::membership::ToFetch;
+use hayloft_proto_rpc::message::membership::ToFetch;
 use parking_lot::Mutex;
 use std::time::Duration;
 

@@ -18,11 +18,10 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
 use hayloft_common::schema::TableId;
 use hayloft_common::times::{PULL_DEADLINE, PULLED_MAX_AGE};
-use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::Message;
-use hayloft_proto::message::sync::{MAX_TOTALS, ReadLeaves, ReadTotals, RowSum};
-use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use hayloft_proto_rpc::message::Message;
+use hayloft_proto_rpc::message::sync::{MAX_TOTALS, ReadLeaves, ReadTotals, RowSum};
+use hayloft_proto_rpc::message::table::{RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -254,12 +253,7 @@ pub(crate) async fn call_peer<M: Message>(
     source: Source,
     request: &M,
 ) -> Result<M::Reply, WorkerError> {
-    let call = node.control.cluster.call_at(source.epoch, source.peer, request, Body::empty(), PULL_DEADLINE);
-    let response = call.await;
-    if let Err(RpcError::StaleEpoch { layout }) = &response {
-        node.control.cluster.learn_encoded(layout).await;
-    }
-    Ok(response?.0)
+    Ok(node.control.cluster.request_at(source.epoch, source.peer, request, PULL_DEADLINE).await?)
 }
 
 /// Runs a call to the engine on a blocking thread.

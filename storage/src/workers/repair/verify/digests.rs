@@ -10,8 +10,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{BlockOwner, ManifestRow, Row, TableId};
-use hayloft_proto::message::sync::{ReferenceSums, SumReferences};
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::message::sync::{ReferenceSums, SumReferences};
+use hayloft_proto_rpc::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -21,9 +21,9 @@ use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ManifestRow, ObjectRow, PartRow, Row, StorageClass, TableId, UploadRow,
     index_partition_key, placement_hash_of_block,
 };
-use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
-use hayloft_proto::message::table::RowBytes;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::message::sync::{AreQueued, ReadTotals, RowSum};
+use hayloft_proto_rpc::message::table::RowBytes;
+use hayloft_proto_rpc::transport::body::Body;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;

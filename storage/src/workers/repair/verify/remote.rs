@@ -6,8 +6,8 @@ use crate::workers::gc::merge_copies;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::Row;
-use hayloft_proto::message::table::ReadRow;
-use hayloft_proto::quorum;
+use hayloft_proto_rpc::message::table::ReadRow;
+use hayloft_proto_rpc::quorum;
 use std::sync::Arc;
 use std::time::Duration;
 

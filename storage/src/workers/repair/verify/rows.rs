@@ -16,8 +16,8 @@ use hayloft_common::layout::Partition;
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId,
 };
-use hayloft_proto::message::k2v::K2vCounts;
-use hayloft_proto::message::table::IndexCounters;
+use hayloft_proto_rpc::message::k2v::K2vCounts;
+use hayloft_proto_rpc::message::table::IndexCounters;
 use std::any::Any;
 use std::sync::Arc;
 

@@ -15,9 +15,9 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::BlockRefRow;
-use hayloft_proto::error::RpcError;
-use hayloft_proto::message::sync::HaveBlocks;
-use hayloft_proto::transport::body::Body;
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::sync::HaveBlocks;
+use hayloft_proto_rpc::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -1,0 +1,324 @@
+//! `hayloft server`: sets up and runs one machine's daemons in the foreground (`deploy/docs/containers.md`).
+//!
+//! The first start runs `init` or `join` with the directory as their prefix. Every start then runs the daemons, and keeps the S3 port
+//! closed until the declared keys and buckets exist.
+
+mod declared;
+mod directory;
+pub mod key_file;
+mod members;
+mod options;
+mod provision;
+
+pub use options::Options;
+
+use crate::client::{Client, ClientError};
+use crate::local;
+use crate::setup::local_url;
+use crate::setup::unattended::{Installed, Settings};
+use crate::supervisor::{self, Daemon, Fleet, SUPERVISED, Stop};
+use anyhow::{Context as _, bail};
+use declared::{Declared, KEY_VARIABLES};
+use hayloft_common::boxed;
+use hayloft_common::config::{GatewayConfig, StorageConfig};
+use hayloft_common::env::{BackOff, Env};
+use members::Members;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::process::ChildStdin;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+const STORAGE: &str = "hayloft-storage";
+const GATEWAY: &str = "hayloft-gateway";
+/// The default directory for certificates, which does not exist in a container.
+const PACKAGE_GATEWAY_DIR: &str = "/var/lib/hayloft-gateway";
+const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
+const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
+/// A "Waiting" message is printed after every this many failed attempts.
+const REPORT_EVERY: u32 = 20;
+/// How long a restarted server waits for provisioning before it opens the S3 port anyway. A disconnected site cannot create keys or
+/// buckets, but can still serve reads from its local replicas.
+const MAX_S3_OPEN_DELAY: Duration = Duration::from_secs(10);
+/// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
+const MIN_UPTIME: Duration = Duration::from_secs(10);
+
+struct Server<'a> {
+    options: &'a Options,
+    settings: Settings,
+    declared: Declared,
+    members: Option<Members>,
+}
+
+/// Runs until SIGINT or SIGTERM.
+#[boxed(?Send)]
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    hayloft_common::file::set_private_umask();
+    // Install the handlers first, because PID 1 ignores signals that have no handler.
+    let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;
+    options::warn_of_unknown_variables();
+    let mut settings = options.settings()?;
+    let members = Members::read(settings.address.as_ref(), options.default_public_port())?;
+    settings.name = members.as_ref().map(|members| members.own_name().to_owned()).or(settings.name);
+    let declared = Declared::read(options.provision_file().as_deref())?;
+    options.console_address()?;
+    let _lock = directory::lock(&settings.dir, &settings.data)?;
+    let server = Server { options, settings, declared, members };
+    let mut fleet = Fleet::new(&Env::real(), None);
+    // Closing this pipe opens the gateway's S3 port. It outlives `serve`, so that the port stays closed during shutdown.
+    let mut s3_gate = None;
+    let outcome = stop.run(Box::pin(server.serve(&mut fleet, &mut s3_gate))).await.unwrap_or(Ok(()));
+    let stopped = fleet.stop().await;
+    outcome.and(stopped)
+}
+
+/// Whether an error lasts until the operator changes something.
+fn is_permanent(error: &anyhow::Error) -> bool {
+    error.is::<provision::SecretMismatch>()
+        || match error.downcast_ref() {
+            Some(ClientError::Refused { status, code, .. }) => {
+                code == "InvalidBucketName"
+                    || (*status == hyper::StatusCode::BAD_REQUEST && code == "InvalidRequest")
+            }
+            other => matches!(other, Some(ClientError::Forbidden { .. })),
+        }
+}
+
+/// Repeats `attempt` until it succeeds, or fails permanently.
+async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut failures = 0;
+    loop {
+        match attempt().await {
+            Err(error) if !is_permanent(&error) => {
+                failures += 1;
+                if failures % REPORT_EVERY == 0 {
+                    eprintln!("Waiting: {error:#}");
+                }
+                sleep(RETRY.wait(failures.div_ceil(3))).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Whether a daemon listens on `bind` within [`MAX_S3_OPEN_DELAY`].
+async fn wait_until_listening(bind: &str) -> bool {
+    let is_open = async || Ok(TcpStream::connect(local::local_dial_addr(bind)).await?);
+    tokio::time::timeout(MAX_S3_OPEN_DELAY, retry(is_open)).await.is_ok()
+}
+
+impl Server<'_> {
+    /// Sets up the machine, then starts and supervises its daemons. Returns only on failure.
+    async fn serve(&self, fleet: &mut Fleet, s3_gate: &mut Option<ChildStdin>) -> anyhow::Result<()> {
+        let mut starting =
+            Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
+        let is_first_start = self.set_up().await?;
+        let (installed, env) = (self.settings.installed()?, Env::real());
+        if self.settings.name.as_ref().is_some_and(|name| *name != installed.name) {
+            eprintln!(
+                "Warning: this machine keeps the name {}, which it got at its first start.",
+                installed.name
+            );
+        }
+        if installed.has_node {
+            self.start(fleet, STORAGE, false)?;
+        }
+        if installed.has_gateway {
+            *s3_gate = self.start(fleet, GATEWAY, true)?;
+        }
+        let (mut hangups, mut started) = (signal(SignalKind::hangup())?, env.now());
+        let mut preparing = Box::pin(self.prepare(&installed));
+        let mut gate_timeout = Box::pin(sleep(MAX_S3_OPEN_DELAY));
+        let mut is_prepared = false;
+        loop {
+            tokio::select! { biased;
+                (name, exit_message) = fleet.next_exit() => {
+                    if s3_gate.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
+                        bail!("{exit_message} Its messages above say why");
+                    }
+                    eprintln!("{exit_message} Starting it again.");
+                    self.start(fleet, &name, false)?;
+                    started = env.now();
+                }
+                prepared = &mut preparing, if !is_prepared => {
+                    is_prepared = true;
+                    match prepared {
+                        Err(error) if s3_gate.is_some() => return Err(error),
+                        Err(error) => eprintln!("Warning: {error:#}"),
+                        Ok(()) => {
+                            *s3_gate = None;
+                            self.announce(&installed).await?;
+                            drop(starting.take());
+                        }
+                    }
+                }
+                () = &mut gate_timeout, if s3_gate.is_some() && !is_first_start && !installed.is_founding => {
+                    eprintln!("Warning: the cluster does not answer yet. S3 opens now, and the declared keys and buckets follow when it does.");
+                    *s3_gate = None;
+                    drop(starting.take());
+                }
+                _ = hangups.recv() => fleet.reload(),
+            }
+        }
+    }
+
+    /// Creates, joins or recovers a cluster, unless the machine is already set up. Returns whether this is the first start.
+    async fn set_up(&self) -> anyhow::Result<bool> {
+        let Installed { has_node, has_gateway, is_founding, .. } = self.settings.installed()?;
+        let is_first_start = !has_node && !has_gateway;
+        let join_token = options::secret(JOIN_TOKEN);
+        if let Ok(Some(token)) = &join_token {
+            self.settings.refuse_token_of_another_cluster(token)?;
+        }
+        if !is_first_start {
+            self.settings.check_ignored_disks()?;
+        }
+        if has_gateway {
+            return Ok(false);
+        }
+        let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(std::path::PathBuf::from);
+        let has_key = key_file.is_some() || options::variable(crate::recovery_key::VARIABLE).is_some();
+        if is_first_start
+            && matches!(join_token, Ok(None))
+            && Box::pin(self.settings.recover(key_file)).await?
+        {
+            return Ok(false);
+        }
+        let token = match (join_token, &self.members) {
+            (Ok(None), Some(members)) if !members.is_founder() => {
+                Some(retry(async || members.token(&self.settings).await).await?)
+            }
+            // The node has already joined, so its token file may have been deleted.
+            (Err(_), _) if has_node => None,
+            (token, _) => token?,
+        };
+        match token {
+            Some(token) if !(has_node && is_founding) => match self.settings.join(token).await {
+                // A node that stores data must start, even if its token is no longer valid.
+                Err(error) if has_node => eprintln!("Warning: {JOIN_TOKEN} is ignored: {error:#}"),
+                joined => joined?,
+            },
+            _ if is_first_start || is_founding => {
+                if let Some(members) = &self.members {
+                    members.refuse_second_cluster(&self.settings).await?;
+                }
+                self.settings.init()?;
+                if has_key {
+                    eprintln!(
+                        "Warning: a NEW, EMPTY cluster was created. The supplied recovery key recovered nothing, because no data \
+                         directory holds Hayloft data. To recover instead, stop this server, and start it on an empty volume with \
+                         the key and a --data option for each mounted disk."
+                    );
+                }
+            }
+            _ => {}
+        }
+        Ok(is_first_start)
+    }
+
+    fn start(&self, fleet: &mut Fleet, program: &str, is_gated: bool) -> anyhow::Result<Option<ChildStdin>> {
+        let (dir, is_gateway) = (&self.settings.dir, program == GATEWAY);
+        let config = dir.join(if is_gateway { local::GATEWAY_CONFIG } else { local::STORAGE_CONFIG });
+        let mut command = supervisor::command(program, &config)?;
+        command
+            .env(SUPERVISED, "1")
+            .stdin(if is_gated { Stdio::piped() } else { Stdio::null() })
+            .args(is_gated.then_some("--hold"));
+        let secrets = KEY_VARIABLES.map(|(_, secret)| secret);
+        for name in secrets.into_iter().chain([JOIN_TOKEN, crate::recovery_key::VARIABLE]) {
+            command.env_remove(name);
+        }
+        if is_gateway {
+            let addresses = [
+                ("HAYLOFT_S3_API_API_BIND_ADDR", self.options.s3_address()?),
+                ("HAYLOFT_CONSOLE_BIND_ADDR", self.options.console_address()?),
+            ];
+            command
+                .envs(addresses.into_iter().filter_map(|(name, address)| Some((name, address?.to_string()))));
+            let acme_state_dir = self.gateway_config()?.s3_api.acme_state_dir;
+            if let Ok(relative) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
+                command
+                    .env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(relative));
+            }
+            command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
+        } else {
+            if let Some(address) = &self.settings.address {
+                let port = self.options.default_public_port();
+                command.env("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port));
+            }
+            // Pass this variable only to the gateway, because both daemons would otherwise try to bind the same admin port.
+            if dir.join(local::GATEWAY_CONFIG).exists() {
+                command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
+            }
+        }
+        fleet.start(Daemon { name: program.to_owned(), config, log: None, is_gateway }, &mut command)
+    }
+
+    fn gateway_config(&self) -> anyhow::Result<GatewayConfig> {
+        Ok(GatewayConfig::open(&self.settings.dir.join(local::GATEWAY_CONFIG))?.config)
+    }
+
+    /// Applies the first layout, forms the cluster from the declared members, and creates the declared keys and buckets.
+    async fn prepare(&self, installed: &Installed) -> anyhow::Result<()> {
+        if !installed.has_gateway {
+            if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
+                eprintln!(
+                    "Warning: the declared keys and buckets are not created, because this machine has no gateway."
+                );
+            }
+            return Ok(());
+        }
+        let admin = self.gateway_config()?.admin;
+        let bind = admin
+            .api_bind_addr
+            .as_deref()
+            .context("the gateway has no admin port: set admin.api_bind_addr")?;
+        let client = Client::new(&local_url(bind), admin.admin_token(), None)?;
+        retry(async || self.settings.apply_first_layout(&client).await).await?;
+        if let Some(members) = &self.members {
+            retry(async || members.assemble(&client, &self.settings).await).await?;
+        }
+        retry(async || provision::apply(&client, &self.declared).await).await
+    }
+
+    async fn announce(&self, installed: &Installed) -> anyhow::Result<()> {
+        let dir = &self.settings.dir;
+        if !installed.has_gateway {
+            let admin = StorageConfig::open(&dir.join(local::STORAGE_CONFIG))?.config.admin;
+            if let Some(bind) = &admin.api_bind_addr
+                && !wait_until_listening(bind).await
+            {
+                eprintln!("Warning: the storage node is not up yet: see its messages.");
+                return Ok(());
+            }
+            eprintln!(
+                "Hayloft runs as the storage node {}. Manage the cluster on a gateway's machine.",
+                installed.name
+            );
+            return Ok(());
+        }
+        let config = self.gateway_config()?;
+        let s3 =
+            self.options.s3_address()?.map_or(config.s3_api.api_bind_addr, |address| address.to_string());
+        if !wait_until_listening(&s3).await {
+            eprintln!("Warning: S3 is not open yet: see the gateway's messages.");
+            return Ok(());
+        }
+        let console = self.options.console_address()?.map(|address| address.to_string());
+        let console = console.or(config.console.bind_addr).or(config.admin.api_bind_addr).unwrap_or_default();
+        eprintln!("Hayloft is ready as {}: S3 on {s3}, and the console on {console}.", installed.name);
+        if installed.is_founding && self.declared.keys.is_empty() {
+            eprintln!("Create a bucket and its key with `hayloft bucket create NAME --with-key`.");
+        }
+        if dir.join(local::RECOVERY_KEY).exists() {
+            eprintln!(
+                "The data is encrypted. Save the recovery key elsewhere: `hayloft recovery-key export`."
+            );
+        }
+        if std::process::id() != 1 {
+            eprintln!("Commands find this server with {}={}.", local::VARIABLE, dir.display());
+        }
+        Ok(())
+    }
+}

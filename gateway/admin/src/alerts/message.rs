@@ -1,0 +1,228 @@
+//! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
+
+use super::state::{Alert, AlertProblem, Observation};
+use crate::health::{Problem, has_leave_request, has_recovery_warning, nearly_full_spool};
+use hayloft_gateway_jobs::delivery::Heading;
+use hayloft_proto::admin::{ClusterHealth, HealthStatus};
+use serde::Serialize;
+
+/// The maximum length of an alert's text. Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
+const MAX_TEXT_BYTES: usize = 1800;
+/// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
+const GATEWAY_PHRASES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
+
+/// Collects the current cluster and change feed problems. `feeds` is `None` until the feeds have been checked.
+pub(super) fn observation(
+    health: &ClusterHealth,
+    feeds: Option<Vec<Problem>>,
+    instance: &str,
+    hostname: &str,
+) -> Observation {
+    let to_alert = |what: &str, advice: &str| {
+        let with_hostname = GATEWAY_PHRASES.iter().fold(what.to_owned(), |text, (phrase, replacement)| {
+            text.replace(phrase, &format!("{replacement} on {hostname}"))
+        });
+        AlertProblem {
+            gateway: (with_hostname != what).then(|| instance.to_owned()),
+            what: with_hostname,
+            advice: advice.to_owned(),
+        }
+    };
+    let has_quorum = health.partitions > 0 && health.partitions_quorum == health.partitions;
+    let outage = (!has_quorum)
+        .then(|| to_alert("Requests fail: too few storage nodes are reachable for a quorum.", ""));
+    let cluster = health.problems.iter().zip(&health.advice).map(|(what, advice)| to_alert(what, advice));
+    let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
+    let feeds = feeds.into_iter().flatten().map(|problem| to_alert(&problem.what, &problem.advice));
+    // Alert on a witness's nearly full block spool only while the cluster is unhealthy. Otherwise the spool is already draining.
+    let witness = health.witness.as_ref().filter(|_| health.status != HealthStatus::Healthy);
+    let spool = witness.and_then(nearly_full_spool).map(|problem| to_alert(&problem.what, &problem.advice));
+    let problems = outage.into_iter().chain(cluster).chain(spool).chain(feeds).collect();
+    Observation { problems, lingering: Vec::new(), is_partial }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Severity {
+    Resolved,
+    Problem,
+    Outage,
+}
+
+/// An alert as a webhook of the format `s3` receives it. The other formats get `text` alone.
+#[derive(Debug, Serialize)]
+pub(super) struct Message {
+    #[serde(rename = "EventName")]
+    event_name: &'static str,
+    /// Always empty, so that a consumer of bucket notifications ignores the message.
+    #[serde(rename = "Records")]
+    records: [(); 0],
+    severity: Severity,
+    status: HealthStatus,
+    gateway: String,
+    began: Vec<String>,
+    ended: Vec<String>,
+    ongoing: Vec<String>,
+    pub title: &'static str,
+    /// Slack and Mattermost show this field.
+    pub text: String,
+    /// A copy of `text`, in the field that Discord shows.
+    content: String,
+}
+
+impl Message {
+    pub(super) fn new(alert: &Alert, health: &ClusterHealth, hostname: &str) -> Self {
+        let (severity, title) = if alert.began.is_empty() && alert.ongoing.is_empty() {
+            (Severity::Resolved, "Hayloft: resolved")
+        } else if health.status == HealthStatus::Unavailable {
+            (Severity::Outage, "Hayloft is unavailable")
+        } else {
+            (Severity::Problem, "Hayloft needs attention")
+        };
+        let is_only_warnings = severity == Severity::Problem && health.status == HealthStatus::Healthy;
+        // Say "Resolved" only if no cluster problem remains, because one problem can mask another. For example, a node that is down stops
+        // reporting its failed disk.
+        let ended = if severity == Severity::Resolved || is_only_warnings {
+            "Resolved"
+        } else {
+            "No longer reported"
+        };
+        let summary = if is_only_warnings && (has_recovery_warning(health) || has_leave_request(health)) {
+            "All nodes are serving."
+        } else if is_only_warnings {
+            "Notifications or replication have a problem. The cluster itself is healthy."
+        } else {
+            &health.summary
+        };
+        let mut lines = vec![format!("{title}. {summary}")];
+        lines.extend(alert.began.iter().map(|problem| format!("New: {} {}", problem.what, problem.advice)));
+        lines.extend(alert.ended.iter().map(|problem| format!("{ended}: {}", problem.what)));
+        lines.extend(alert.ongoing.iter().map(|problem| format!("Ongoing: {}", problem.what)));
+        let text = format!("{}\nSent by the gateway on {hostname}.", join_within_limit(&lines));
+        let texts = |problems: &[AlertProblem]| problems.iter().map(|problem| problem.what.clone()).collect();
+        Self {
+            event_name: "hayloft:Alert",
+            records: [],
+            severity,
+            status: health.status,
+            gateway: hostname.to_owned(),
+            began: texts(&alert.began),
+            ended: texts(&alert.ended),
+            ongoing: texts(&alert.ongoing),
+            title,
+            content: text.clone(),
+            text,
+        }
+    }
+
+    pub(super) fn heading(&self) -> Heading {
+        let (ntfy_priority, ntfy_tags, gotify_priority) = match self.severity {
+            Severity::Resolved => ("default", "white_check_mark", 4),
+            Severity::Problem => ("high", "warning", 8),
+            Severity::Outage => ("urgent", "rotating_light", 10),
+        };
+        Heading { title: self.title, ntfy_priority, ntfy_tags, gotify_priority }
+    }
+}
+
+/// Joins the lines and truncates the result. Replaces control characters, so that a path or a receiver's error cannot add lines.
+fn join_within_limit(lines: &[String]) -> String {
+    let lines: Vec<String> =
+        lines.iter().map(|line| line.trim_end().replace(char::is_control, " ")).collect();
+    let mut text = lines.join("\n");
+    if text.len() > MAX_TEXT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        text.push_str("...\nRun `hayloft status` for the rest.");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alerts::tests::problem;
+    use serde_json::json;
+
+    fn health(status: &str, with_quorum: usize, problems: &[&str]) -> ClusterHealth {
+        serde_json::from_value(json!({
+            "status": status, "knownNodes": 3, "connectedNodes": 2, "storageNodes": 3, "storageNodesUp": 2, "storageNodesOk": 2,
+            "partitions": 256, "partitionsQuorum": with_quorum, "partitionsAllOk": 0, "summary": "Summary.",
+            "problems": problems, "advice": vec!["Check it."; problems.len()],
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn an_outage_is_reported_and_makes_the_observation_partial() {
+        let observed = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
+        assert!(
+            observed.is_partial && observed.problems[0].what.starts_with("Requests fail"),
+            "{observed:?}"
+        );
+        let observed = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
+        assert!(!observed.is_partial && observed.problems.is_empty(), "{observed:?}");
+        assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
+    }
+
+    #[test]
+    fn a_nearly_full_spool_is_reported_while_the_cluster_is_degraded() {
+        let witness = json!({"id": "ab".repeat(32), "name": "pi", "spoolUsedBytes": 90, "spoolLimitBytes": 100,
+            "spoolState": "nearlyFull", "heldFor": ["barn"]});
+        for (status, expected) in
+            [("degraded", &["The spool of witness pi is nearly full."][..]), ("healthy", &[])]
+        {
+            let health = ClusterHealth {
+                witness: serde_json::from_value(witness.clone()).unwrap(),
+                ..health(status, 256, &[])
+            };
+            let problems = observation(&health, Some(Vec::new()), "id", "pi").problems;
+            assert_eq!(problems.iter().map(|problem| problem.what.as_str()).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn a_problem_of_this_gateway_names_it() {
+        let texts = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
+        let problems = observation(&health("degraded", 256, &texts), None, "id", "pi").problems;
+        assert_eq!((problems[0].gateway.as_deref(), problems[1].gateway.as_deref()), (None, Some("id")));
+        assert_eq!(problems[1].what, "The certificate of the gateway on pi has expired.");
+    }
+
+    #[test]
+    fn a_message_has_fields_for_chat_services_and_headers_for_ntfy() {
+        let alert = Alert {
+            began: vec![problem("Disk /a\nb is full.")],
+            ended: vec![problem("Old.")],
+            ongoing: vec![],
+        };
+        let message = Message::new(&alert, &health("degraded", 256, &[]), "pi");
+        let json = serde_json::to_value(&message).unwrap();
+        let text = "Hayloft needs attention. Summary.\nNew: Disk /a b is full.\nNo longer reported: Old.\nSent by the gateway on pi.";
+        assert_eq!(
+            (&json["text"], &json["content"], &json["Records"]),
+            (&json!(text), &json!(text), &json!([]))
+        );
+        assert_eq!(message.heading().ntfy_priority, "high");
+        let resolved = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
+        assert!(
+            resolved.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."),
+            "{}",
+            resolved.text
+        );
+    }
+
+    #[test]
+    fn a_recovery_is_resolved_although_a_feed_still_fails() {
+        let alert =
+            Alert { began: vec![], ended: vec![problem("Down.")], ongoing: vec![problem("Failing.")] };
+        let text = Message::new(&alert, &health("healthy", 256, &[]), "pi").text;
+        assert!(text.contains("itself is healthy.\nResolved: Down.\nOngoing: Failing."), "{text}");
+    }
+
+    #[test]
+    fn a_long_message_fits_into_discord() {
+        let alert = Alert { began: vec![problem(&"é".repeat(300)); 50], ..Alert::default() };
+        let text = Message::new(&alert, &health("degraded", 256, &[]), &"h".repeat(64)).text;
+        assert!(text.len() <= 2000 && text.contains("for the rest"), "{text}");
+    }
+}

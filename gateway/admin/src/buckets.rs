@@ -1,0 +1,361 @@
+//! Admin API endpoints for buckets, their aliases, their settings and the permissions of keys on them.
+
+use super::keys::{paged, permissions};
+use super::search::ambiguous;
+use super::{Admin, AdminError, AdminResult, Call, access, aws_json};
+use hayloft_common::id::BucketId;
+use hayloft_common::policy;
+use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
+use hayloft_common::schema::{self, BucketRow, KeyId, KeyRow, Permissions};
+use hayloft_gateway_api::s3::xml::encode_setting;
+use hayloft_gateway_data::limits::{CONTROL_PROPAGATION, FAN_OUT};
+use hayloft_gateway_data::{self as data, Bucket, BucketCounters, DomainError, NewBucket};
+use hayloft_gateway_http::date;
+use hayloft_proto::admin::{
+    Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
+    BucketSize, ClassConversion, CreateBucket, LocalAlias, Quotas, SetStorageClass, UpdateBucket,
+    WebsiteAccess, WebsiteConfig,
+};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn permissions_from_api(permissions: BucketPermissions) -> Permissions {
+    Permissions { read: permissions.read, write: permissions.write, owner: permissions.owner }
+}
+
+fn quotas_to_api(row: &BucketRow) -> Quotas {
+    Quotas { max_size: row.quotas.value.max_bytes, max_objects: row.quotas.value.max_objects }
+}
+
+fn conversion_to_api(record: &data::ClassConversion) -> ClassConversion {
+    let data::ClassConversion { converted, converted_bytes, failed, is_done, .. } = *record;
+    ClassConversion { converted, converted_bytes, failed, done: is_done }
+}
+
+fn local_aliases(key: &KeyRow, bucket: BucketId) -> Vec<LocalAlias> {
+    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(bucket));
+    own.map(|(alias, _)| LocalAlias { access_key_id: key.id.to_string(), alias: alias.clone() }).collect()
+}
+
+pub(super) fn no_such_bucket(text: &str) -> AdminError {
+    AdminError::not_found("NoSuchBucket", format!("there is no bucket `{text}`"))
+}
+
+impl Admin {
+    pub(super) async fn list_buckets(&self, call: &Call) -> AdminResult<Vec<BucketListItem>> {
+        let (buckets, keys) =
+            tokio::try_join!(self.gateway.control.list_buckets(), self.gateway.control.list_keys())?;
+        let mut buckets = paged(call, buckets)?;
+        if let Some(ids) = call.query.get("ids") {
+            let requested: BTreeSet<&str> = ids.split(',').collect();
+            buckets.retain(|row| requested.contains(&*row.id.to_string()));
+        }
+        let mut sizes = Vec::new();
+        if call.flag("sizes") {
+            for batch in buckets.chunks(FAN_OUT) {
+                let counted = batch.iter().map(|row| self.gateway.control.counters(row));
+                sizes.extend(futures::future::try_join_all(counted).await?);
+            }
+        }
+        let size = |i: usize, row: &BucketRow| {
+            let BucketCounters { objects, bytes, .. } = *sizes.get(i)?;
+            Some(BucketSize { objects, bytes, quotas: quotas_to_api(row) })
+        };
+        let mut settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
+        let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
+            id: row.id,
+            created: date::iso(row.created_ms),
+            global_aliases: row.names(),
+            local_aliases: keys.iter().flat_map(|key| local_aliases(key, row.id)).collect(),
+            size: size(i, row),
+            access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
+        });
+        Ok(items.collect())
+    }
+
+    pub(super) async fn list_buckets_info(&self, call: &Call) -> AdminResult<Vec<BucketInfo>> {
+        let mut out = Vec::new();
+        for row in paged(call, self.gateway.control.list_buckets().await?)? {
+            out.push(self.bucket_to_api(row.id).await?);
+        }
+        Ok(out)
+    }
+
+    pub(super) async fn bucket_info(&self, call: &Call) -> AdminResult<BucketInfo> {
+        let query = &call.query;
+        let id = match (query.get("id"), query.get("globalAlias"), query.get("search")) {
+            (Some(id), None, None) => bucket_id(id)?,
+            (None, Some(name), None) => self.bucket_named(name).await?,
+            (None, None, Some(text)) => self.find_bucket(text).await?,
+            _ => return Err(AdminError::bad_request("give one of `id`, `globalAlias` and `search`")),
+        };
+        let mut info = self.bucket_to_api(id).await?;
+        if call.flag("access") {
+            info.access = Some(self.bucket_access(id).await?);
+        }
+        Ok(info)
+    }
+
+    async fn bucket_named(&self, name: &str) -> AdminResult<BucketId> {
+        let buckets = self.gateway.control.list_buckets().await?;
+        let found = buckets.iter().find(|row| row.names().iter().any(|n| n == name));
+        found.map(|row| row.id).ok_or_else(|| no_such_bucket(name))
+    }
+
+    /// The bucket of that name, or the one whose id begins with `text`.
+    async fn find_bucket(&self, text: &str) -> AdminResult<BucketId> {
+        let buckets = self.gateway.control.list_buckets().await?;
+        if let Some(row) = buckets.iter().find(|row| row.names().iter().any(|n| n == text)) {
+            return Ok(row.id);
+        }
+        let found: Vec<&BucketRow> =
+            buckets.iter().filter(|row| !text.is_empty() && row.id.to_string().starts_with(text)).collect();
+        match found[..] {
+            [bucket] => Ok(bucket.id),
+            [] => Err(no_such_bucket(text)),
+            _ => {
+                let found = found.iter().map(|row| (row.id.to_string(), row.names().join(", ")));
+                Err(ambiguous("buckets", text, found.collect()))
+            }
+        }
+    }
+
+    async fn bucket_to_api(&self, id: BucketId) -> AdminResult<BucketInfo> {
+        let data::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
+        let settings = self.gateway.control.read_settings(id).await?;
+        let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
+        let (storage_class, conversion) = (settings.default_class()?, settings.class_conversion()?);
+        let offline_reads = Some(settings.has_offline_reads());
+        let parse_setting = |kind: &Kind| {
+            let json = settings.row.document(kind.number)?;
+            let damaged = |e| DomainError::Damaged { detail: format!("the setting `{}`: {e}", kind.name) };
+            Some(serde_json::from_slice(json).map_err(damaged).map(|json| (kind.name.to_owned(), json)))
+        };
+        let settings =
+            SETTINGS.iter().filter_map(parse_setting).collect::<Result<BTreeMap<String, Value>, _>>()?;
+        let list = |setting: &str, field: &str| settings.get(setting)?.get(field)?.as_array().cloned();
+        let website = settings.get("website").map(|website| WebsiteConfig {
+            index_document: text(&website["IndexDocument"]["Suffix"]).unwrap_or_default(),
+            error_document: text(&website["ErrorDocument"]["Key"]),
+            routing_rules: website["RoutingRules"]["RoutingRule"].as_array().cloned(),
+        });
+        let keys = keys.into_iter().map(|key| BucketKey {
+            access_key_id: key.id.to_string(),
+            name: key.name,
+            permissions: permissions(key.permissions),
+            bucket_local_aliases: key.local_aliases,
+        });
+        Ok(BucketInfo {
+            id: row.id,
+            created: date::iso(row.created_ms),
+            global_aliases: row.names(),
+            keys: keys.collect(),
+            website_access: website.is_some(),
+            website_config: website,
+            cors_rules: list("cors", "CORSRule"),
+            lifecycle_rules: list("lifecycle", "Rule"),
+            quotas: quotas_to_api(&row),
+            monotonic_reads: row.monotonic_reads.value,
+            offline_reads,
+            index_shards: Some(row.index_shards),
+            storage_class,
+            class_conversion: conversion.as_ref().map(conversion_to_api),
+            has_coding: self.gateway.control.has_coding(),
+            settings,
+            access: None,
+            has_origin,
+            items: items.map(|items| items.entries),
+            item_bytes: items.map(|items| items.bytes),
+            objects: counters.objects,
+            bytes: counters.bytes,
+            unfinished_uploads: counters.uploads,
+            unfinished_multipart_uploads: counters.uploads,
+            unfinished_multipart_upload_parts: counters.parts,
+            unfinished_multipart_upload_bytes: counters.part_bytes,
+        })
+    }
+
+    pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
+        let local = request
+            .local_alias
+            .map(|local| (KeyId(local.access_key_id), local.alias, permissions_from_api(local.allow)));
+        let new = NewBucket {
+            global_alias: request.global_alias,
+            allow: local
+                .as_ref()
+                .filter(|(_, _, grant)| grant.any())
+                .map(|(key, _, grant)| (key.clone(), *grant)),
+            local_alias: local.map(|(key, alias, _)| (key, alias)),
+            index_shards: request.index_shards,
+        };
+        let row = self.gateway.control.create_bucket(new).await?;
+        self.bucket_to_api(row.id).await
+    }
+
+    pub(super) async fn update_bucket(&self, id: &str, request: UpdateBucket) -> AdminResult<BucketInfo> {
+        let id = bucket_id(id)?;
+        let UpdateBucket { website_access, cors_rules, lifecycle_rules, .. } = &request;
+        if let Some(access) = website_access {
+            self.set_website(id, access).await?;
+        }
+        for (setting, field, rules) in
+            [("cors", "CORSRule", cors_rules), ("lifecycle", "Rule", lifecycle_rules)]
+        {
+            match rules.as_deref() {
+                None => {}
+                Some([]) => self.set_setting(id, setting, &Value::Null).await?,
+                Some(rules) => self.set_setting(id, setting, &json!({ field: rules })).await?,
+            }
+        }
+        if let Some(Quotas { max_size, max_objects }) = request.quotas {
+            let quotas = schema::Quotas { max_bytes: max_size, max_objects };
+            self.gateway.control.set_quotas(id, quotas).await?;
+        }
+        if let Some(on) = request.monotonic_reads {
+            self.gateway.control.set_monotonic_reads(id, on).await?;
+        }
+        if let Some(on) = request.offline_reads {
+            self.gateway.control.set_offline_reads(id, on).await?;
+        }
+        if let Some(SetStorageClass { default, convert_existing }) = request.storage_class {
+            self.gateway.control.set_default_class(id, default, convert_existing).await?;
+            // Waits for all gateways to see the setting, so that every upload after the response has the new class.
+            tokio::time::sleep(CONTROL_PROPAGATION).await;
+        }
+        for (name, value) in &request.settings {
+            self.set_setting(id, name, value).await?;
+        }
+        self.bucket_to_api(id).await
+    }
+
+    /// Sets a setting, given as JSON (stored format or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
+    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
+        let kind = match Kind::named(name) {
+            Some(kind) => kind,
+            // An unknown setting is never set, so there is nothing to delete.
+            None if value.is_null() => return Ok(()),
+            None => return Err(AdminError::bad_request(format!("there is no bucket setting `{name}`"))),
+        };
+        let invalid = |e: Refusal| AdminError::bad_request(format!("`{name}`: {e}"));
+        let document = match value {
+            Value::Null => None,
+            Value::String(xml) if xml.trim_start_matches('\u{feff}').trim_start().starts_with('<') => {
+                let document = encode_setting(xml.as_bytes(), kind);
+                Some(document.map_err(|e| AdminError::bad_request(format!("`{name}`: {}", e.message)))?)
+            }
+            value => {
+                let names = self.gateway.control.bucket_row(id).await?.names();
+                let value = aws_json::to_stored_format(kind, value.clone(), &names)
+                    .map_err(|reason| invalid(Refusal::Malformed(reason)))?;
+                let with_location = |e| AdminError { location: policy_error_location(&value), ..invalid(e) };
+                Some(kind.encode_json(value.to_string().as_bytes()).map_err(with_location)?)
+            }
+        };
+        self.gateway.control.set_setting(id, kind.number, document).await?;
+        if kind.number == Versioning::NUMBER {
+            // Waits for all gateways to see the setting, so that every write after the response is versioned.
+            tokio::time::sleep(CONTROL_PROPAGATION).await;
+            let bucket = self.stored_bucket(id).await?;
+            self.gateway.objects.on_versioning_enabled(&bucket).await?;
+        }
+        Ok(())
+    }
+
+    /// Enables or disables website hosting, together with public read access.
+    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
+        let row = self.gateway.control.bucket_row(id).await?;
+        let current = self.bucket_to_api(id).await?;
+        let name = row.names().into_iter().next();
+        let WebsiteAccess { enabled, index_document, error_document, routing_rules } = access;
+        let website = enabled.then(|| {
+            let index = index_document.as_deref().unwrap_or("index.html");
+            let mut website = json!({"IndexDocument": {"Suffix": index}});
+            if let Some(key) = error_document {
+                website["ErrorDocument"] = json!({ "Key": key });
+            }
+            if let Some(rules) = routing_rules.as_ref().filter(|rules| !rules.is_empty()) {
+                website["RoutingRules"] = json!({ "RoutingRule": rules });
+            }
+            website
+        });
+        let Some(name) = name else {
+            return match website {
+                None => Ok(()),
+                Some(_) => Err(AdminError::bad_request(
+                    "a website needs a global alias: add one to the bucket first",
+                )),
+            };
+        };
+        let old = current.settings.get("policy");
+        let public_grant = website.is_some().then_some(("", false));
+        let policy = policy::publish(policy::WEBSITE, old, &name, public_grant)
+            .map_err(|e| AdminError::bad_request(format!("the bucket's policy cannot be read: {e}")))?;
+        if website.as_ref() != current.settings.get("website") {
+            self.set_setting(id, "website", &website.unwrap_or_default()).await?;
+        }
+        if policy.as_ref() != old {
+            self.set_setting(id, "policy", &policy.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete_bucket(&self, id: &str) -> AdminResult<()> {
+        let row = self.gateway.control.bucket_row(bucket_id(id)?).await?;
+        Ok(self.gateway.overlay.delete_bucket(&Bucket { name: data::bucket_name(&row), row }).await?)
+    }
+
+    pub(super) async fn add_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
+        let id = request.bucket_id;
+        match request.alias {
+            Alias::Global { global_alias } => {
+                self.gateway.control.add_global_alias(id, &global_alias).await?;
+            }
+            Alias::Local { access_key_id, local_alias } => {
+                self.gateway.control.add_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
+            }
+        }
+        self.bucket_to_api(id).await
+    }
+
+    pub(super) async fn remove_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
+        let id = request.bucket_id;
+        match request.alias {
+            Alias::Global { global_alias } => {
+                self.gateway.control.remove_global_alias(id, &global_alias).await?;
+            }
+            Alias::Local { access_key_id, local_alias } => {
+                self.gateway.control.remove_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
+            }
+        }
+        self.bucket_to_api(id).await
+    }
+
+    pub(super) async fn change_permissions(
+        &self,
+        request: BucketKeyPermissions,
+        grant: bool,
+    ) -> AdminResult<BucketInfo> {
+        let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
+        if grant {
+            self.gateway.control.allow(id, &key, permissions_from_api(request.permissions)).await?;
+        } else {
+            self.gateway.control.deny(id, &key, permissions_from_api(request.permissions)).await?;
+        }
+        self.bucket_to_api(id).await
+    }
+}
+
+/// The location of the error in a stored-format policy; `None` for other settings, and for errors of the document as a whole.
+fn policy_error_location(setting: &Value) -> Option<String> {
+    let error = BucketPolicy::deserialize(setting).ok()?.read().err()?;
+    Some(error.at).filter(|at| at.starts_with(char::is_uppercase))
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+pub(super) fn bucket_id(text: &str) -> AdminResult<BucketId> {
+    text.parse().map_err(|_| no_such_bucket(text))
+}

@@ -1,0 +1,44 @@
+//! The console's own responses, including errors, as JSON.
+
+use hayloft_gateway_data::DomainError;
+use hayloft_gateway_http::body::ResponseBody;
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_json::Value;
+
+pub(super) type HttpResponse = Response<ResponseBody>;
+pub(super) type HttpResult = Result<HttpResponse, HttpError>;
+
+#[derive(Debug)]
+pub(super) struct HttpError {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+impl HttpError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+}
+
+impl From<DomainError> for HttpError {
+    fn from(error: DomainError) -> Self {
+        let status = match &error {
+            DomainError::AccessDenied { .. } => StatusCode::FORBIDDEN,
+            DomainError::NoSuchBucket { .. } | DomainError::NoSuchKey { .. } => StatusCode::NOT_FOUND,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+pub(super) fn json_response(status: StatusCode, value: &Value) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::from(value.to_string()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,138 @@
+//! Signing in with a token, an access key or single sign-on, and signing out.
+
+use super::identity::Identity;
+use super::response::{HttpError, HttpResult, json_response};
+use super::session::{self, Subject};
+use super::sign_on::{self, SignOn};
+use super::{Console, read};
+use crate::AdminCaller;
+use hayloft_common::schema::{KeyId, KeyRow};
+use hayloft_gateway_api::auth::sigv4::{equal, sha256_hex};
+use hayloft_gateway_data::DomainError;
+use hayloft_gateway_http::body::RequestBody;
+use hayloft_gateway_http::server::RequestInfo;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use serde::Deserialize;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", untagged)]
+enum SignIn {
+    Token {
+        token: String,
+    },
+    #[serde(rename_all = "camelCase")]
+    Key {
+        access_key_id: String,
+        secret_access_key: String,
+    },
+}
+
+impl Console {
+    pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
+        let client_ip =
+            info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
+        let now = self.env.now();
+        if !self.attempts.is_allowed(&client_ip, now) {
+            let text = "too many failed attempts from your address: wait a minute";
+            return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, text));
+        }
+        let (failure_message, subject) = match read(request.into_body()).await? {
+            SignIn::Token { token } => {
+                let subject = match self.admin.authenticate_token(Some(token.trim())).await {
+                    Ok(AdminCaller::Token(row)) => {
+                        Some((Subject::Token(row.id.clone()), row.secret.to_string()))
+                    }
+                    Ok(_) => Some((Subject::Master, token.trim().to_owned())),
+                    Err(error) if error.is_transient() => {
+                        return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));
+                    }
+                    Err(_) => None,
+                };
+                ("the admin token is wrong or has expired", subject)
+            }
+            SignIn::Key { access_key_id, secret_access_key } => {
+                let id = KeyId(access_key_id.trim().to_owned());
+                let key = match self.gateway.control.key(&id).await {
+                    Ok(key) => Some(key),
+                    Err(DomainError::NoSuchKeyId { .. }) => None,
+                    Err(error) => return Err(error.into()),
+                };
+                let secret_hash = sha256_hex(secret_access_key.trim().as_bytes());
+                let has_secret = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &secret_hash);
+                let subject =
+                    key.filter(has_secret).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
+                ("the access key ID or the secret is wrong", subject)
+            }
+        };
+        let Some((subject, credential)) = subject else {
+            self.attempts.record_failure(&client_ip, now);
+            return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
+        };
+        let mut response = json_response(StatusCode::OK, &json!({}));
+        response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &credential, info));
+        Ok(response)
+    }
+
+    fn new_session(&self, subject: Subject, credential: &str, info: &RequestInfo) -> HeaderValue {
+        self.sessions.cookie(subject, credential, self.env.random_u64(), self.now_secs(), info.tls)
+    }
+
+    /// Deletes the cookie from the browser and revokes the session, so that copies stop working.
+    pub(super) async fn sign_out(&self, headers: &HeaderMap) -> HttpResult {
+        let revoke = async {
+            if let Some((_, claims)) = self.user(headers).await? {
+                self.gateway.control.sign_out(&claims.subject.id(), claims.nonce, claims.until_secs).await?;
+            }
+            Ok::<_, HttpError>(())
+        };
+        let mut response = match revoke.await {
+            Ok(()) => json_response(StatusCode::OK, &json!({})),
+            Err(HttpError { status, message }) => {
+                let message =
+                    format!("this browser is signed out, but the session was not revoked: {message}");
+                json_response(status, &json!({ "message": message }))
+            }
+        };
+        response.headers_mut().insert(header::SET_COOKIE, session::expired_cookie());
+        Ok(response)
+    }
+
+    pub(super) fn sign_on(&self) -> Result<&SignOn, HttpError> {
+        self.sign_on.as_ref().ok_or_else(|| {
+            HttpError::new(StatusCode::NOT_FOUND, "single sign-on is not set up (console.oidc_issuer)")
+        })
+    }
+
+    pub(super) async fn finish_sign_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
+        let sign_on = self.sign_on()?;
+        let (subject, credential) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
+            Identity::Operator(name) => (Subject::Person(name), sign_on.session_credential()),
+            Identity::User(email) => {
+                let keys = self.gateway.control.list_keys().await?;
+                let is_user_key = |key: &&KeyRow| {
+                    key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
+                };
+                // Pick the oldest key, so that creating a key of the same name does not take over the user's sessions.
+                let key =
+                    keys.iter().filter(is_user_key).min_by_key(|key| key.created_ms).ok_or_else(|| {
+                        let text = format!(
+                            "{email} is not an operator (console.oidc_operators), and no access key has that name"
+                        );
+                        HttpError::new(StatusCode::FORBIDDEN, text)
+                    })?;
+                (Subject::Key(key.id.0.clone()), key.secret.clone())
+            }
+            Identity::Unverified => {
+                let text = "sign-in refused: the provider sent no verified e-mail address and no operator group. \
+                    Verify the address there; if the provider never sends `email_verified`, \
+                    see console.oidc_assume_email_verified";
+                return Err(HttpError::new(StatusCode::FORBIDDEN, text));
+            }
+        };
+        Ok(sign_on::redirect_to_console(self.new_session(subject, &credential, info)))
+    }
+}

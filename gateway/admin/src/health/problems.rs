@@ -1,0 +1,511 @@
+//! The cluster's health problems, most severe first, each with advice for the operator.
+//!
+//! The event log deduplicates problems across gateways by their `what` text, ignoring numbers. So any other detail that varies between
+//! gateways or over time, such as a dial error, belongs in the advice.
+
+use super::facts::{Facts, Split, is_blocked_only_by_staged_rows, is_writable, stuck_blocks};
+use super::next_steps::has_live_majority;
+use super::routes::lost_bridges;
+use super::shares::is_needed_for_rebuild;
+use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Role, ZoneRedundancy};
+use hayloft_gateway_http::tls::Renewal;
+use hayloft_proto::admin::NodeState;
+use hayloft_proto::message::membership::NodeReport;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The clock skew above which a problem is reported. Request signatures are rejected at three times this skew.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
+/// A certificate that expires this soon should have been renewed.
+const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
+/// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
+const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
+
+const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
+pub(super) const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
+const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
+const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
+const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
+const HOST_LIMIT: &str = "hosting.md#limit-the-space";
+const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
+const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
+const AFTER_CRASH: &str = "disaster-recovery.md#a-node-waits-after-a-crash";
+const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
+const LOST_BRIDGE: &str = "disaster-recovery.md#recover-from-the-loss-of-the-only-open-port";
+const DISK_RETIRED: &str = "disaster-recovery.md#retire-a-disk-before-it-fails";
+const CLONED_NODE: &str = "troubleshooting.md#two-copies-of-a-node-are-running";
+const NODE_STATES: &str = "monitoring.md#read-the-status";
+const CLOCKS: &str = "networking.md#clocks";
+const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
+const ACME: &str = "tls.md#troubleshoot-acme";
+
+pub(crate) struct Problem {
+    pub(crate) what: String,
+    pub(crate) advice: String,
+    /// The section of the manual that covers it.
+    pub(super) manual: &'static str,
+}
+
+pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
+    Problem { what, advice: advice.into(), manual }
+}
+
+pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
+    let members = || states.iter().filter(|(id, _)| facts.affects_health(**id));
+    let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
+    all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
+    let reports = || facts.reports_by_node();
+    let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
+    all.extend(cloned.into_iter().map(|id| {
+        problem(
+            CLONED_NODE,
+            format!("Two copies of storage node {} are running.", facts.name(*id)),
+            "Only one of them serves at a time. Stop the copy for good, then restart the original.",
+        )
+    }));
+    all.extend(reports().filter_map(|(id, report)| resync_problem(facts, id, report)));
+    all.extend(facts.failed_verifications().map(|(id, count)| {
+        problem(
+            UNREADABLE_OBJECT,
+            format!("The last verification on {} found problems.", facts.name(id)),
+            format!(
+                "Problems: {count}. {}Run `hayloft verify` and follow its advice. This ends when it passes.",
+                facts.repair_advice()
+            ),
+        )
+    }));
+    for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
+        let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
+        all.extend(disk_problems(&facts.name(id), report, &advice));
+        all.extend(host_limit_problem(facts, id, report));
+    }
+    for (id, node) in &facts.nodes {
+        all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
+    }
+    all.extend(match &facts.certificate_renewal {
+        Renewal::Manual => facts.certificate_secs_left.and_then(certificate_problem),
+        Renewal::Automatic { failure } => acme_problem(facts.certificate_secs_left, failure.as_deref()),
+    });
+    all
+}
+
+fn lost_blocks(facts: &Facts) -> Option<Problem> {
+    let count = Some(facts.lost_blocks()).filter(|count| *count > 0)?;
+    let names = |predicate: fn(&Facts, NodeId) -> bool| {
+        let named = facts.nodes.keys().filter(|id| predicate(facts, **id));
+        named.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next)
+    };
+    let repair = facts.repair_advice();
+    let first_step = match (names(Facts::may_hold_lost_blocks), names(Facts::may_have_last_copies)) {
+        (Some(names), _) => format!(
+            "Keep {names} running, and wait while that number falls: blocks found there are being fetched. "
+        ),
+        (None, Some(names)) => format!("First bring back {names}, which may still have them. "),
+        (None, None) => String::new(),
+    };
+    Some(problem(
+        UNREADABLE_OBJECT,
+        "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
+        format!(
+            "Blocks: at least {count}. {first_step}{repair}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
+             info` names their objects, and `hayloft block purge` gives them up."
+        ),
+    ))
+}
+
+/// Whether the node is one disk of a machine that has a connected node.
+fn is_disk_of_running_machine(facts: &Facts, id: NodeId) -> bool {
+    let roles = &facts.layout.newest().roles;
+    roles.get(&id).is_some_and(|own| {
+        roles
+            .iter()
+            .any(|(other, role)| facts.is_connected(*other) && Role::are_disks_of_one_machine([own, role]))
+    })
+}
+
+fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
+    if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
+        "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
+         reconnect those nodes before you remove it."
+    } else if facts.is_site_isolated() {
+        "No other site can be reached, so check this site's internet connection and any bridge first. Do not remove the node: \
+         the other sites may be working. Buckets with offline reads can still be read here. If the other sites are destroyed, \
+         see \"Recover from the loss of quorum\" in the manual."
+    } else if is_needed_for_rebuild(facts, id) {
+        "Bring it back, and keep its disks: the other nodes cannot rebuild all data without it. Do not remove or replace it \
+         unless its disks are destroyed."
+    } else if !facts.layout.newest().roles.contains_key(&id) {
+        "It is already being removed from the layout; `hayloft layout history` shows the progress."
+    } else if is_disk_of_running_machine(facts, id) {
+        "It is one disk of a machine that is up. Check that the disk is mounted and is listed in `data_dir` with its `node` number, \
+         then restart the storage service. If the node stays down, read that service's log."
+    } else if !has_live_majority(facts) {
+        "Check that the machine and its network are up, and keep its disks: without a majority, no node can be replaced. If the nodes \
+         that are down are destroyed, see \"Recover from the loss of quorum\" in the manual."
+    } else if facts.is_machine(id) {
+        "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
+         returns. If it is gone for good, run `hayloft remove NAME --yes`."
+    } else {
+        "Check that the machine and its network are up; the node catches up by itself when it returns. If it is \
+         gone for good, run `hayloft node replace`."
+    }
+}
+
+/// The node's connectivity problem, if it has one.
+pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<Problem> {
+    let (name, links) = (facts.name(id), facts.failed_links_to(id));
+    let node = facts.nodes.get(&id)?;
+    if node.removed {
+        let what = format!("Machine {name} was removed, but still has a role in the layout.");
+        return Some(problem(
+            REMOVE_MACHINE,
+            what,
+            "Finish the layout change: follow the next steps at the end of `hayloft status`.",
+        ));
+    }
+    if let Some(side) = node.split {
+        return Some(split_problem(facts, &name, side));
+    }
+    if let Some(problem) = lost_bridge_problem(facts, id) {
+        return Some(problem);
+    }
+    let address = node.address.as_deref().unwrap_or("no address");
+    let is_one_way = facts.links_to(id).any(|(_, link)| link.inbound_only && !link.connected);
+    let (what, advice) = match state {
+        NodeState::Down => {
+            let kind = if facts.layout.live().any(|layout| layout.is_witness(id)) {
+                "Witness"
+            } else {
+                "Storage node"
+            };
+            (format!("{kind} {name} is down."), advice_while_down(facts, id))
+        }
+        NodeState::Unreachable if node.address.is_none() => (
+            format!(
+                "Storage node {name} is up, but it has no open port, and no bridge connects it to every member."
+            ),
+            "If this lasts, check that it and the others can all reach one machine that has an open port and does not set \
+             rpc_bridge = false.",
+        ),
+        NodeState::Unreachable if is_one_way => (
+            format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
+            "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, it needs a bridge that every member can reach.",
+        ),
+        NodeState::Unreachable => {
+            let callers = links.iter().map(|link| link.from.map_or("a gateway".into(), |id| facts.name(id)));
+            let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
+            (
+                format!("Storage node {name} is up, but {callers} cannot reach it at {address}."),
+                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr. If its port is closed, \
+                 it needs a bridge: a node with an open port that does not set rpc_bridge = false.",
+            )
+        }
+        NodeState::Unresponsive => (
+            format!("Storage node {name} is connected, but has not reported its state."),
+            "If this lasts, check its load, its disks and its log.",
+        ),
+        NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
+    };
+    let cause = links.first().map(|link| {
+        let period = if link.error.ends_with(['.', '?']) { "" } else { "." };
+        format!(" Last dial error ({address}): {}{period}", link.error)
+    });
+    let manual = if state == NodeState::Unreachable { NODE_UNREACHABLE } else { NODE_DOWN };
+    Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
+}
+
+/// The problem of a node that is cut off because its bridges are down. The dial error is omitted, because the node's private address is not
+/// valid from this site.
+fn lost_bridge_problem(facts: &Facts, id: NodeId) -> Option<Problem> {
+    let bridges = facts.names(&lost_bridges(facts, id));
+    (!bridges.is_empty()).then(|| {
+        problem(
+            LOST_BRIDGE,
+            format!("Storage node {} has no public address, and every bridge to it is down: {bridges}.", facts.name(id)),
+            "It may be intact: do not remove it, and do not force a new cluster. Check this site's internet connection, then bring \
+             a bridge back. If they are lost for good, open a port at another site, and run `hayloft add-peer HOST` with that \
+             address on this node's machine.",
+        )
+    })
+}
+
+fn split_problem(facts: &Facts, name: &str, side: Split) -> Problem {
+    let (what, advice) = match side {
+        Split::Forced => (
+            format!("Storage node {name} was forced into a cluster of its own."),
+            if has_live_majority(facts) {
+                "The other nodes refuse its layout and keep their data. Copy out anything that was written there since. Then stop its \
+             daemons, move its metadata database away, and start them."
+            } else {
+                "Keep its database: too few other nodes are up to refill it. Bring them back. If they are lost for good, stop all storage \
+                 nodes but the forced one, and restart the gateways."
+            },
+        ),
+        Split::Abandoned if facts.is_force_undone() => (
+            format!(
+                "This gateway follows a forced layout that was undone, so it cannot use storage node {name}."
+            ),
+            "Restart this gateway. Change nothing on the node.",
+        ),
+        Split::Abandoned => (
+            format!(
+                "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
+            ),
+            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise keep that node's \
+             disks and database until you miss nothing: without the database, it erases its blocks. To use them, see \"Fetch blocks from an abandoned node\" in the manual.",
+        ),
+    };
+    problem(FORCED_LAYOUT, what, advice)
+}
+
+/// Advice for a full disk. Suggests lowering the node's capacity only if the other nodes can hold every copy, in enough zones.
+fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
+    let layout = facts.layout.newest();
+    let copies = layout.parameters.replication_factor;
+    let zones = |without: Option<NodeId>| {
+        let roles = layout.roles.iter().filter(|(node, _)| Some(**node) != without);
+        roles.map(|(_, role)| &role.zone).collect::<BTreeSet<_>>().len()
+    };
+    let required = match layout.parameters.zone_redundancy {
+        ZoneRedundancy::AtLeast(required) => required,
+        ZoneRedundancy::Maximum => zones(None).min(copies),
+    };
+    if layout.roles.len() > copies && zones(Some(id)) >= required {
+        "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
+    } else {
+        "Delete data, add a disk to this node, or add a node to its zone."
+    }
+}
+
+fn waits_for_resyncing_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
+    let waiting: BTreeSet<_> = report.not_serving.iter().collect();
+    let others = facts.nodes.iter().filter(|(other, _)| **other != id).filter_map(|(_, node)| node.current());
+    others.flat_map(|other| &other.not_serving).any(|partition| waiting.contains(partition))
+}
+
+fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    if is_blocked_only_by_staged_rows(report) && facts.is_member(id) {
+        return Some(problem(
+            AFTER_CRASH,
+            format!(
+                "Storage node {} cannot complete uploads that a crash interrupted, and withholds their keys.",
+                facts.name(id)
+            ),
+            "It needs another node with free space: start the nodes that are down, free space, or overwrite or delete the keys that its \
+             log names. If the other nodes are lost for good, run `hayloft meta trust`.",
+        ));
+    }
+    let remaining = match (report.not_serving.len(), report.status.to_fetch) {
+        _ if !facts.is_member(id) => return None,
+        // A node without a writable disk cannot resync, so only the disk problem is reported.
+        (0, _) if !facts.is_behind(id, report) || !is_writable(report) => return None,
+        (0, None) => "It is comparing its data with the other nodes.".to_owned(),
+        (0, Some(remaining)) if stuck_blocks(report) > 0 => format!(
+            "Blocks left to fetch: {}. `hayloft block errors` lists those that it cannot get at present.",
+            remaining.blocks
+        ),
+        (0, Some(remaining)) => format!("Blocks left to fetch: {}.", remaining.blocks),
+        (partitions, _) if facts.nodes.iter().any(|(id, node)| facts.is_member(*id) && !node.connected) => {
+            format!(
+                "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back."
+            )
+        }
+        (partitions, _) if waits_for_resyncing_peer(facts, id, report) => format!(
+            "Partitions that it does not serve yet: {partitions}. Other replicas do not serve them either. Mount any disk that is \
+             missing. If the nodes keep waiting for each other, `hayloft meta trust NODE` shows what ending the wait would lose."
+        ),
+        (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
+    };
+    Some(problem(
+        NODE_STATES,
+        format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
+        format!("Do not stop another node until this is over. {remaining}"),
+    ))
+}
+
+fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    let hosting = report.hosting?;
+    let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
+    let condition = if hosting.used_bytes < limit {
+        low_space(limit - hosting.used_bytes, limit)?
+    } else {
+        "is full".to_owned()
+    };
+    let advice = format!(
+        "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
+         replace the node with a larger one.{}",
+        human_size(hosting.used_bytes),
+        human_size(limit),
+        facts.release_advice(id)
+    );
+    Some(problem(
+        HOST_LIMIT,
+        format!("The space that the host of {} offers {condition}.", facts.name(id)),
+        advice,
+    ))
+}
+
+fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for disk in &report.status.disks {
+        let subject = format!("Disk {} on {name}", disk.path);
+        if disk.healthy {
+            let condition = low_space(disk.available, disk.total);
+            found.extend(
+                condition.map(|condition| problem(DISK_FULL, format!("{subject} {condition}."), free_space)),
+            );
+        } else if disk.health.starts_with("full") {
+            found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
+        } else {
+            found.push(unwritable_disk(&subject, &disk.health));
+        }
+    }
+    let subject = format!("The metadata disk on {name}");
+    if let Some(condition) = low_space(report.status.metadata.0, report.status.metadata.1) {
+        found.push(problem(
+            DISK_FULL,
+            format!("{subject} {condition}."),
+            "Free space on it: the node cannot write without it.",
+        ));
+    } else if !report.metadata_writable {
+        found.push(problem(
+            METADATA_FAILED,
+            format!("{subject} takes no writes."),
+            "See the node's log, check the disk, then restart the node.",
+        ));
+    }
+    found
+}
+
+/// Builds the problem for a disk that takes no writes. Parses `health`, which nodes report as text in the form `STATE: CAUSE`.
+fn unwritable_disk(subject: &str, health: &str) -> Problem {
+    const REPAIR: &str = "Repair or replace it, then restart the node. A new disk needs `hayloft storage accept-disk PATH` while the node is stopped. \
+         Lost blocks are fetched from the other copies.";
+    let (state, cause) = health.split_once(": ").unwrap_or((health, health));
+    if cause == "configured" {
+        let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
+        return problem(DISK_RETIRED, format!("{subject} is configured as read-only."), advice);
+    }
+    let (what, advice) = if cause.contains("mounted") {
+        (
+            "is not mounted, or was emptied",
+            "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
+             and run `hayloft storage accept-disk PATH` while the node is stopped.",
+        )
+    } else if cause.contains("not indexed") {
+        (
+            "appeared after the node had rebuilt its metadata",
+            "Keep it mounted, and restart the node. Its data is intact.",
+        )
+    } else if state == "hanging" {
+        ("does not respond", "Check its cable and the kernel's log. It returns by itself when it responds.")
+    } else if state.starts_with("read-only") {
+        ("is read-only", REPAIR)
+    } else {
+        ("has failed", REPAIR)
+    };
+    let period = if cause.ends_with(['.', '?']) { "" } else { "." };
+    problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{period}"))
+}
+
+/// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
+fn low_space(available: u64, total: u64) -> Option<String> {
+    match available {
+        _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
+        0 => Some("is full".to_owned()),
+        remaining => Some(format!("is nearly full: {} of {} left", human_size(remaining), human_size(total))),
+    }
+}
+
+fn clock_skew_problem(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
+    let offset = Duration::from_millis(ahead_ms.unsigned_abs());
+    let side = if ahead_ms > 0 { "ahead" } else { "behind" };
+    (offset > MAX_CLOCK_OFFSET).then(|| {
+        if is_disputed {
+            let what = format!("The nodes' clocks have no majority: compared with the others, that of {name} is {} {side}.", human_duration(offset));
+            let advice = "Check the date on every node, and run a time service. Until then, buckets with lifecycle rules or a default retention refuse writes.";
+            return problem(CLOCKS, what, advice);
+        }
+        let what = format!("Storage node {name}: its clock is {} {side}.", human_duration(offset));
+        problem(CLOCKS, what, "Run a time service on it, such as systemd-timesyncd or chrony.")
+    })
+}
+
+fn certificate_problem(secs_left: i64) -> Option<Problem> {
+    let what = match u64::try_from(secs_left).map(Duration::from_secs) {
+        Err(_) => "The certificate of this gateway has expired.".to_owned(),
+        Ok(remaining) if remaining < CERTIFICATE_EXPIRY_WARNING => {
+            format!("The certificate of this gateway expires in {}.", human_duration(remaining))
+        }
+        Ok(_) => return None,
+    };
+    Some(problem(CERTIFICATES, what, "Renew it. The gateway reloads the files by itself."))
+}
+
+/// The problem with an ACME certificate, if any. An upcoming expiry alone is not reported, because the certificate may be short-lived.
+fn acme_problem(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
+    let what = match secs_left {
+        None => "This gateway has no certificate yet, so TLS connections to it fail.",
+        Some(..0) => "The certificate of this gateway has expired.",
+        Some(_) if failure.is_some() => "The certificate of this gateway could not be renewed.",
+        Some(_) => return None,
+    };
+    Some(problem(ACME, what.to_owned(), failure.unwrap_or("The gateway is ordering one by ACME.")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_space_uses_relative_and_absolute_thresholds() {
+        let gib = 1 << 30;
+        assert_eq!(low_space(0, 0), None, "not known");
+        assert_eq!(low_space(0, gib), Some("is full".to_owned()));
+        assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
+        assert_eq!(low_space(gib / 10, gib), None);
+        assert_eq!(low_space(20 * gib, 20_000 * gib), None);
+    }
+
+    #[test]
+    fn the_advice_for_a_disk_depends_on_the_cause() {
+        let failed = "failed, offline until it is mounted again or the node is restarted";
+        for (health, what, needs_restart) in [
+            (
+                format!("{failed}: its file is missing; is it mounted?"),
+                "is not mounted, or was emptied",
+                false,
+            ),
+            (format!("{failed}: 5 consecutive read errors"), "has failed", true),
+            ("read-only until the node is restarted: a sync failed".into(), "is read-only", true),
+            (
+                format!("{failed}: its blocks are not indexed"),
+                "appeared after the node had rebuilt its metadata",
+                true,
+            ),
+            ("read-only: configured".into(), "is configured as read-only", false),
+            ("hanging: I/O requests are not completing".into(), "does not respond", false),
+        ] {
+            let found = unwritable_disk("Disk", &health);
+            assert_eq!(found.what, format!("Disk {what}."));
+            assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
+            assert!(what != "has failed" || found.advice.contains("storage accept-disk"));
+        }
+    }
+
+    #[test]
+    fn a_lower_capacity_is_advised_only_if_data_can_move() {
+        use super::super::tests::cluster;
+        assert!(!free_space_advice(&cluster(&[0, 1, 2], 3), NodeId([0; 32])).contains("reduce"));
+        for (zones, node, can_move) in
+            [([0, 1, 2, 3], 0, true), ([0, 1, 2, 2], 2, true), ([0, 1, 2, 2], 0, false)]
+        {
+            assert_eq!(
+                free_space_advice(&cluster(&zones, 3), NodeId([node; 32])).contains("reduce"),
+                can_move
+            );
+        }
+    }
+}

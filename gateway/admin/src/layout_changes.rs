@@ -1,0 +1,450 @@
+//! Layout operations for operators: stage changes, compute the result, apply it, and skip dead nodes (`common/docs/design.md`, "Layout").
+//!
+//! The computation and the valid transitions are in `common::layout`; consensus among the storage nodes is in
+//! `proto::membership::layout_consensus`. Applying a layout starts the change, or queues it behind the one in progress. The background
+//! "layout" workers then complete it.
+//!
+//! If several callers apply the same version, at most one succeeds. If a worker concurrently advances the current change to its next phase,
+//! the operation is retried on the new state instead of failing with a conflict.
+
+use hayloft_common::boxed;
+use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
+use hayloft_common::config::size::human_size;
+use hayloft_common::env::{Dropped, Env};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{
+    ActiveLayout, Explanation, InvalidLayout, Layout, LayoutError, Loss, Phase, Role, StagedChanges, compute,
+    risk,
+};
+use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::cluster::Cluster;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
+use hayloft_proto::message::Message;
+use hayloft_proto::message::membership::{ReadStatus, StageChanges};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout of one call to a node.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+/// A layout of up to this many nodes and 256 partitions takes milliseconds, so it is computed on the request's thread.
+const MAX_INLINE_NODES: usize = 32;
+
+/// Why changes were not staged, a layout not applied, or nodes not skipped.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    #[error(
+        "version {requested} cannot be applied: the next version is {next}; review the staged changes again"
+    )]
+    WrongVersion { requested: u64, next: u64 },
+    #[error("no changes are staged: assign or remove roles first")]
+    NothingStaged,
+    #[error(transparent)]
+    Layout(#[from] LayoutError),
+    #[error(transparent)]
+    Invalid(#[from] InvalidLayout),
+    #[error("node {node} has no known address: connect it to the cluster first")]
+    UnknownNode { node: NodeId },
+    #[error("the layout was changed concurrently and is now at version {version}; review it and try again")]
+    Conflict { version: u64 },
+    #[error(transparent)]
+    Agree(#[from] AgreeError),
+    #[error("not enough storage nodes answered: {detail}")]
+    Unreachable { detail: String },
+    #[error("no layout change is in progress, so there are no nodes to skip")]
+    NoChangeInProgress,
+    #[error(
+        "the change in progress is to version {in_progress}, not {requested}; check `hayloft layout history`"
+    )]
+    OtherChange { requested: u64, in_progress: u64 },
+    #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
+    NoDeadNodes { version: u64 },
+    #[error(
+        "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. {loss}Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
+    )]
+    DataAtRisk { partitions: usize, nodes: String, loss: String },
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeRequired),
+    #[error(
+        "erasure coding and witnesses cannot be used yet, because the release of node(s) {nodes} is unknown and may be older than {since}: start them, or first remove them from the layout"
+    )]
+    UnknownRelease { nodes: String, since: Release },
+    #[error(
+        "the first layout would have {partitions} partitions, which needs release {since} on every node and gateway, but {members}. Upgrade them. To get 256 partitions instead, run `hayloft layout revert`, apply a first layout of at most 64 nodes, and add any others afterwards"
+    )]
+    PartitionsNeedUpgrade { partitions: usize, members: String, since: Release },
+    #[error(
+        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first. Deleted data counts while recovery points retain it: see `hayloft recovery-points`",
+        human_size(*peak),
+        human_size(*capacity)
+    )]
+    PeakTooLarge { node: String, peak: u64, capacity: u64 },
+    #[error("the layout was not computed: {0}")]
+    Interrupted(#[from] Dropped),
+    #[error("{0}")]
+    BadRequest(String),
+}
+
+/// The computed result of applying the staged changes.
+pub struct Plan {
+    pub layout: Layout,
+    pub explanation: Explanation,
+}
+
+pub struct Applied {
+    pub layout: Layout,
+    /// The preceding layout.
+    pub previous: Layout,
+    pub explanation: Explanation,
+    /// The whole layout state right after the change.
+    pub active: ActiveLayout,
+}
+
+/// Nodes that a change is no longer waiting for.
+pub struct Skipped {
+    pub nodes: BTreeSet<NodeId>,
+    /// The skipped nodes that may not have learned of the layout change.
+    pub not_at_epoch: Vec<NodeId>,
+    /// The skipped nodes that may not have synced the data of the new layout version.
+    pub not_synced: Vec<NodeId>,
+    /// The number of partitions whose acknowledged writes may be lost, or missed by reads.
+    pub partitions_at_risk: usize,
+}
+
+/// Manages the layout on behalf of operators.
+pub struct LayoutManager {
+    env: Env,
+    membership: Arc<Membership>,
+    agreement: Agreement,
+    clock: HybridClock,
+}
+
+impl LayoutManager {
+    pub fn new(env: Env, membership: Arc<Membership>) -> Self {
+        let agreement = Agreement::new(membership.clone());
+        Self { clock: HybridClock::new(env.clone()), env, membership, agreement }
+    }
+
+    fn cluster(&self) -> &Arc<Cluster> {
+        self.membership.cluster()
+    }
+
+    /// Signs the current layout (see [`Agreement::endorse`]). A failure is only logged, because the background "layout" job retries.
+    pub async fn endorse(&self) {
+        if let Err(error) = self.agreement.endorse().await {
+            tracing::warn!(%error, "the layout is not signed yet");
+        }
+    }
+
+    /// Fetches the active layout and the staged changes from the storage nodes.
+    #[boxed]
+    pub async fn current(&self) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
+        if !self.membership.round().await {
+            let detail = "no storage node is reachable; check `storage_peers` and the network".into();
+            return Err(ApplyError::Unreachable { detail });
+        }
+        let (layout, mut staged) = (self.cluster().layout(), self.membership.staged());
+        // An offer is a role that a node staged for itself. Once the node is in the layout, only an operator may change its role.
+        staged.withdraw_offers(layout.newest());
+        Ok((layout, staged))
+    }
+
+    /// Adds to the staged changes. `edit` receives a timestamp that is newer than all existing ones.
+    pub async fn stage(
+        &self,
+        edit: impl FnOnce(&mut StagedChanges, hayloft_common::stamp::Stamp),
+    ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
+        let (layout, mut staged) = self.current().await?;
+        let stamp = self.clock.above(staged.floor());
+        let was_already_staged = stages_coding_or_witness(&staged);
+        edit(&mut staged, stamp);
+        if stages_coding_or_witness(&staged) && !was_already_staged {
+            self.check_releases(&layout, &[])?;
+        }
+        self.send_staged(&staged).await?;
+        Ok((layout, self.membership.staged()))
+    }
+
+    /// Sends the staged changes to all storage nodes. At least one must accept them.
+    async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
+        let message = StageChanges { staged: self.cluster().pool().trust().sign_staged(staged.clone()) };
+        let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
+        let mut is_accepted = false;
+        let mut errors = Vec::new();
+        for (node, result) in self.call_all(nodes, &message).await {
+            match result {
+                Ok(merged) => {
+                    is_accepted |= !self.cluster().pool().trust().is_bridge(node);
+                    self.membership.merge_staged(&merged);
+                }
+                Err(error) => errors.push(format!("{}: {error}", node.short())),
+            }
+        }
+        if !is_accepted {
+            return Err(ApplyError::Unreachable { detail: errors.join("; ") });
+        }
+        self.membership.merge_staged(&message.staged);
+        Ok(())
+    }
+
+    async fn call_all<M: Message>(
+        &self,
+        nodes: Vec<NodeId>,
+        message: &M,
+    ) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
+        let call = |node| async move { (node, self.cluster().request(node, message, RPC_TIMEOUT).await) };
+        futures::future::join_all(nodes.into_iter().map(call)).await
+    }
+
+    /// Computes the next layout from the newest version and the staged changes, without applying it.
+    #[boxed]
+    pub async fn plan(&self, layout: &ActiveLayout, staged: &StagedChanges) -> Result<Plan, ApplyError> {
+        if staged.is_empty() {
+            return Err(ApplyError::NothingStaged);
+        }
+        let newest = layout.newest();
+        let roles: BTreeMap<NodeId, Role> = staged.apply_to(newest);
+        let parameters = staged.parameters_for(newest);
+        let bits = staged.partition_bits_for(newest);
+        let (layout, explanation) = if roles.len() <= MAX_INLINE_NODES && bits <= DEFAULT_PARTITION_BITS {
+            compute(Some(newest), &roles, &parameters, bits)?
+        } else {
+            let previous = newest.clone();
+            self.env.run_blocking(move || compute(Some(&previous), &roles, &parameters, bits)).await??
+        };
+        check_partitions(newest.bits, bits, self.require_partition_count_support())?;
+        Ok(Plan { layout, explanation })
+    }
+
+    /// Applies the staged changes as `version`, which must be the one after the newest: introduces the layout, or
+    /// queues it if a change is under way.
+    #[boxed]
+    pub async fn apply(&self, version: u64) -> Result<Applied, ApplyError> {
+        self.apply_if(version, |_, _| Ok(())).await
+    }
+
+    /// As [`Self::apply`], but aborts if `check` fails. `check` receives the current state and the computed layout.
+    pub async fn apply_if(
+        &self,
+        version: u64,
+        check: impl FnOnce(&ActiveLayout, &Layout) -> Result<(), ApplyError>,
+    ) -> Result<Applied, ApplyError> {
+        let (before, staged) = self.current().await?;
+        let next = before.newest().version.saturating_add(1);
+        if version != next {
+            return Err(ApplyError::WrongVersion { requested: version, next });
+        }
+        // Changes staged after this stamp are not part of this layout, and stay staged.
+        let cleared = self.clock.above(staged.floor());
+        let Plan { mut layout, explanation } = self.plan(&before, &staged).await?;
+        layout.applied_by = self.env.random_u64();
+        self.check_nodes(&before, &layout)?;
+        if !layout.shares.is_empty() {
+            self.check_releases(&before, &layout.nodes)?;
+            if Role::are_disks_of_one_machine(layout.roles.values()) {
+                self.require_on_all_nodes(Capability::DiskCoding)?;
+            }
+        }
+        check(&before, &layout)?;
+        let previous = before.newest().clone();
+        let agreed = self
+            .agreement
+            .change(|latest| {
+                if *latest.newest() != previous {
+                    return Err(ApplyError::Conflict { version: latest.newest().version });
+                }
+                Ok(latest.apply(layout.clone())?)
+            })
+            .await;
+        let active = match agreed {
+            Ok(active) => active,
+            Err(error) => {
+                // The layout may have been decided, and the epoch advanced, before this gateway learned the outcome.
+                let latest = self.cluster().layout();
+                let known = latest.old.iter().chain([&latest.current]).chain(&latest.queued);
+                if !known.into_iter().any(|known| *known == layout) {
+                    return Err(error);
+                }
+                (*latest).clone()
+            }
+        };
+        let mut remaining = staged;
+        remaining.clear(cleared);
+        if let Err(error) = self.send_staged(&remaining).await {
+            tracing::warn!(%error, version, "the layout was applied, but its staged changes could not be cleared; run `hayloft layout revert`");
+        }
+        Ok(Applied { layout, previous, explanation, active })
+    }
+
+    /// Checks that every node that gets a new role has a known address, because it would otherwise be unreachable.
+    fn check_nodes(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
+        let known: BTreeSet<NodeId> = self.membership.peers().into_iter().map(|peer| peer.id).collect();
+        let has_role = |node: &NodeId| !before.is_empty() && before.newest().roles.contains_key(node);
+        match next.nodes.iter().find(|node| !known.contains(node) && !has_role(node)) {
+            Some(node) => Err(ApplyError::UnknownNode { node: *node }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that all members support a custom partition count. Release 0.2 ignores a staged count, and its gateways cannot serve more
+    /// than 256 partitions. Nodes without a role are checked too, because the count is chosen before any node has a role.
+    pub fn require_partition_count_support(&self) -> Result<(), UpgradeRequired> {
+        self.require_on_all_nodes(Capability::PartitionCount)
+    }
+
+    /// As [`Cluster::require`], but nodes without a role must have the capability too.
+    pub(super) fn require_on_all_nodes(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        let refusal = self.cluster().require(capability).err();
+        let mut old: BTreeSet<OldMember> = refusal.into_iter().flat_map(|refusal| refusal.members).collect();
+        for peer in self.membership.peers() {
+            if Release::of(&peer.program).is_some_and(|release| release < capability.since()) {
+                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
+            }
+        }
+        if old.is_empty() {
+            Ok(())
+        } else {
+            Err(UpgradeRequired { requirement: capability.into(), members: old.into_iter().collect() })
+        }
+    }
+
+    /// Checks that the nodes support erasure coding and witnesses. Release 0.2 would mistake a fragment for a full copy, so a node whose
+    /// release is unknown fails the check too.
+    ///
+    /// If the layout already uses these features, only new nodes are checked, so that a lost node cannot block its own replacement.
+    fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
+        let (newest, since) = (before.newest(), Capability::Shares.since());
+        let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();
+        let mut old = BTreeSet::new();
+        if newest.shares.is_empty() {
+            nodes.extend(before.storage_nodes());
+            nodes.extend(before.queued.iter().flat_map(Layout::storage_nodes));
+            if let Err(refusal) = self.cluster().require(Capability::Shares) {
+                old.extend(refusal.members);
+            }
+        } else {
+            nodes.retain(|node| !newest.roles.contains_key(node));
+        }
+        for peer in self.membership.peers() {
+            if Release::of(&peer.program).is_some_and(|release| nodes.remove(&peer.id) && release < since) {
+                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
+            }
+        }
+        if !old.is_empty() {
+            let members = old.into_iter().collect();
+            return Err(UpgradeRequired { requirement: Capability::Shares.into(), members }.into());
+        }
+        if nodes.is_empty() {
+            Ok(())
+        } else {
+            Err(ApplyError::UnknownRelease { nodes: names(&nodes), since })
+        }
+    }
+
+    /// Stops waiting for unreachable nodes in the current change to `version`. If that may lose acknowledged writes, it requires
+    /// `allow_missing_data`.
+    pub async fn skip_dead(
+        &self,
+        version: u64,
+        allow_missing_data: bool,
+        loss_without: impl FnOnce(&BTreeSet<NodeId>) -> Loss,
+    ) -> Result<Skipped, ApplyError> {
+        let (before, _) = self.current().await?;
+        Self::check_change(&before, version)?;
+        let awaited: Vec<NodeId> =
+            before.storage_nodes().into_iter().filter(|node| !before.skipped.contains(node)).collect();
+        let replies = self.call_all(awaited, &ReadStatus {}).await;
+        let dead: BTreeSet<NodeId> =
+            replies.into_iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| node).collect();
+        if dead.is_empty() {
+            return Err(ApplyError::NoDeadNodes { version });
+        }
+        let acks = self.membership.progress();
+        let loss = if self.cluster().has_bug(PlantedBug::OnlyRowsCount) {
+            Loss::default()
+        } else {
+            loss_without(&dead)
+        };
+        let partitions_at_risk = risk(&before, &acks, &dead).max(loss.affected);
+        if partitions_at_risk > 0 && !allow_missing_data {
+            let loss = loss.lines().into_iter().map(|line| line + " ").collect();
+            return Err(ApplyError::DataAtRisk { partitions: partitions_at_risk, nodes: names(&dead), loss });
+        }
+        let agreed = self
+            .agreement
+            .change(|latest| {
+                Self::check_change(latest, version)?;
+                Ok::<_, ApplyError>(latest.skip(&dead)?)
+            })
+            .await?;
+        let behind = |node: &&NodeId| acks.get(node).is_none_or(|progress| progress.epoch < agreed.epoch);
+        let unsynced = |node: &&NodeId| acks.get(node).is_none_or(|progress| progress.synced < version);
+        Ok(Skipped {
+            not_at_epoch: dead.iter().filter(behind).copied().collect(),
+            not_synced: dead.iter().filter(unsynced).copied().collect(),
+            nodes: dead,
+            partitions_at_risk,
+        })
+    }
+
+    fn check_change(layout: &ActiveLayout, version: u64) -> Result<(), ApplyError> {
+        if layout.phase == Phase::Stable {
+            return Err(ApplyError::NoChangeInProgress);
+        }
+        if layout.current.version != version {
+            return Err(ApplyError::OtherChange { requested: version, in_progress: layout.current.version });
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a first layout that changes the number of partitions while a member is too old. The check at staging is not enough:
+/// the member may have started since, and the default for a large layout is never staged.
+fn check_partitions(
+    current_bits: u8,
+    next_bits: u8,
+    capability_check: Result<(), UpgradeRequired>,
+) -> Result<(), ApplyError> {
+    if next_bits == current_bits {
+        return Ok(());
+    }
+    capability_check.map_err(|refusal| ApplyError::PartitionsNeedUpgrade {
+        partitions: 2_usize.saturating_pow(u32::from(next_bits)),
+        members: list_members(&refusal.members),
+        since: Capability::PartitionCount.since(),
+    })
+}
+
+fn stages_coding_or_witness(staged: &StagedChanges) -> bool {
+    staged.parameters().is_some_and(|parameters| parameters.coding)
+        || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
+}
+
+/// The nodes' short IDs, separated by commas.
+fn names(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_member_blocks_only_a_layout_that_changes_the_number_of_partitions() {
+        let old = || UpgradeRequired {
+            requirement: Capability::PartitionCount.into(),
+            members: vec![OldMember::Gateway { id: NodeId([1; 32]), host: "lyon".to_owned() }],
+        };
+        assert!(check_partitions(8, 9, Ok(())).is_ok());
+        assert!(check_partitions(8, 8, Err(old())).is_ok());
+        assert!(check_partitions(9, 9, Err(old())).is_ok());
+        let refusal = check_partitions(8, 9, Err(old())).unwrap_err().to_string();
+        for part in ["512 partitions", "runs an earlier release on lyon", "`hayloft layout revert`"] {
+            assert!(refusal.contains(part), "{refusal}");
+        }
+    }
+}

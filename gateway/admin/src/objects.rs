@@ -1,0 +1,146 @@
+//! Object endpoints: inspection, point-in-time restore, snapshots and cleanup of uploads.
+
+use super::buckets::bucket_id;
+use super::{Admin, AdminError, AdminResult, Call};
+use hayloft_common::config::size::parse_duration;
+use hayloft_common::date::read_iso;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::{Schedule, Snapshots};
+use hayloft_common::schema::{BlockEntry, Encryption, ObjectData};
+use hayloft_common::worker::Host as _;
+use hayloft_gateway_data::{Bucket, Restore};
+use hayloft_gateway_http::date;
+use hayloft_proto::admin::{
+    BucketSnapshot, CleanedUploads, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot,
+    DeletedObjects, InspectedBlock, InspectedObject, InspectedVersion, RestoreObjects, RestoredObjects,
+    ScheduleBucketSnapshots,
+};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Admin {
+    /// Restores objects to their state at a point in time.
+    pub(super) async fn restore_objects(&self, request: RestoreObjects) -> AdminResult<RestoredObjects> {
+        let RestoreObjects { bucket_id, prefix, at, exact, dry_run, after } = request;
+        let snapshots = self.gateway.control.read_settings(bucket_id).await?.get::<Snapshots>()?;
+        let at_ms = match snapshots.as_ref().and_then(|snapshots| snapshots.named(&at)) {
+            Some(snapshot) => snapshot.at_ms(),
+            None => self.parse_time(&at)?,
+        };
+        let bucket = self.stored_bucket(bucket_id).await?;
+        let restore = Restore { prefix, at_ms, exact, dry_run, after };
+        let done = self.gateway.overlay.restore(&bucket, &restore).await?;
+        let deletions = done.still_deleted_ms.iter().copied();
+        let still_deleted =
+            deletions.clone().min().zip(deletions.max()).map(|(first, last)| DeletedObjects {
+                count: done.still_deleted_ms.len() as u64,
+                first: date::iso(first),
+                last: date::iso(last),
+            });
+        let at = Some(date::iso(at_ms));
+        Ok(RestoredObjects {
+            restored: done.objects,
+            removed: done.removed,
+            at,
+            still_deleted,
+            next: done.next,
+        })
+    }
+
+    /// Parses a point in time: a date, or a duration before now.
+    fn parse_time(&self, text: &str) -> AdminResult<u64> {
+        let now_ms = self.monitor.now_ms();
+        let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
+        read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
+            let examples = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
+            AdminError::bad_request(format!("`{text}` is not a date {examples}"))
+        })
+    }
+
+    pub(super) async fn stored_bucket(&self, id: BucketId) -> AdminResult<Arc<Bucket>> {
+        let row = self.gateway.control.bucket_row(id).await?;
+        Ok(Arc::new(Bucket { name: row.id.to_string(), row }))
+    }
+
+    pub(super) async fn create_snapshot(&self, request: CreateBucketSnapshot) -> AdminResult<BucketSnapshot> {
+        let CreateBucketSnapshot { bucket_id, name, at } = request;
+        let row = self.gateway.control.bucket_row(bucket_id).await?;
+        let at_ms = at.map(|at| self.parse_time(&at)).transpose()?;
+        let snapshot = self.gateway.control.take_snapshot(row.id, name, at_ms).await?;
+        Ok(BucketSnapshot { name: snapshot.name, at: snapshot.at })
+    }
+
+    pub(super) async fn delete_snapshot(&self, request: DeleteBucketSnapshot) -> AdminResult<Value> {
+        self.gateway.control.drop_snapshot(request.bucket_id, &request.name).await?;
+        Ok(json!({}))
+    }
+
+    pub(super) async fn schedule_snapshots(&self, request: ScheduleBucketSnapshots) -> AdminResult<Value> {
+        let ScheduleBucketSnapshots { bucket_id, every_hours, keep } = request;
+        let row = self.gateway.control.bucket_row(bucket_id).await?;
+        let schedule = (every_hours > 0).then_some(Schedule { every_hours, keep });
+        self.gateway.control.schedule_snapshots(row.id, schedule).await?;
+        Ok(json!({}))
+    }
+
+    /// Aborts incomplete uploads older than the given age.
+    pub(super) async fn cleanup_uploads(
+        &self,
+        request: CleanupIncompleteUploads,
+    ) -> AdminResult<CleanedUploads> {
+        let bucket = self.stored_bucket(request.bucket_id).await?;
+        let now_ms = self.gateway.env().confirmed_wall_millis().ok_or_else(|| {
+            AdminError::unavailable(
+                "the age of uploads is unknown until a majority of the storage nodes has reported the time",
+            )
+        })?;
+        let before = now_ms.saturating_sub(request.older_than_secs.saturating_mul(1000));
+        Ok(CleanedUploads {
+            uploads_deleted: self.gateway.objects.abort_uploads_before(&bucket, before).await?,
+        })
+    }
+
+    /// Describes how an object is stored, without revealing any encryption key.
+    pub(super) async fn inspect_object(&self, call: &Call) -> AdminResult<InspectedObject> {
+        let (id, key) = (bucket_id(call.required_param("bucketId")?)?, call.required_param("key")?);
+        let bucket = self.stored_bucket(id).await?;
+        let head = self.gateway.overlay.head(&bucket, key, None, None).await?;
+        let (version, mut offset) = (&head.version, 0);
+        let data = version.detail.as_ref().map(|detail| &detail.data);
+        let mut block = |entry: &BlockEntry| {
+            let at = offset;
+            offset += u64::from(entry.len);
+            InspectedBlock { part_number: 1, offset: at, hash: entry.hash, size: entry.len }
+        };
+        let blocks = match data {
+            Some(ObjectData::Blocks(blocks) | ObjectData::Manifest { first: blocks, .. }) => {
+                blocks.iter().map(&mut block).collect()
+            }
+            Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. }) | None => Vec::new(),
+        };
+        let (encryption, mut metadata) = (head.encryption(), head.metadata().clone());
+        let has_customer_key = matches!(encryption.mode, Some(Encryption::Customer(_)));
+        if has_customer_key {
+            // Hide the stored SSE-C metadata, which would allow offline guessing of the customer's key.
+            metadata.set_encryption(None);
+            metadata.set_header("x-amz-server-side-encryption-customer-algorithm", Some("AES256".into()));
+        }
+        let headers = metadata.raw_entries().to_vec();
+        let version = InspectedVersion {
+            uuid: version.id,
+            timestamp: date::iso(version.modified_ms),
+            encrypted: encryption.is_encrypted,
+            uploading: false,
+            aborted: false,
+            delete_marker: false,
+            inline: matches!(data, Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. })),
+            storage_class: version.class(),
+            size: version.size,
+            etag: version.etag.clone(),
+            headers,
+            blocks,
+        };
+        Ok(InspectedObject { bucket_id: id, key: key.to_owned(), versions: vec![version] })
+    }
+}

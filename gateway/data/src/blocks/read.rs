@@ -1,0 +1,463 @@
+//! Downloads: streams the verified blocks of a range in order, with prefetching.
+//!
+//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is hedged. When less than
+//! half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks prefetch a window of blocks, sized by the link's
+//! capacity and the client's speed (`proto::transport::flow_control`).
+//!
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw block is never
+//! copied, a compressed one once; a block costs about five allocations. A long block list is stored in separate manifest rows, which are read on
+//! demand: one round trip per GiB.
+//!
+//! An encrypted block is decrypted in place. If it was compressed first, it must be fetched whole. A prefetch starts before the
+//! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
+
+use super::Blocks;
+use super::budget::{Claim, hold};
+use super::encrypt::{inline_bytes, undecryptable, unmasked};
+use crate::error::{DomainError, DomainResult};
+use crate::limits::MIN_GET_WINDOW;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use hayloft_common::crypt::CustomerKey;
+use hayloft_common::env::TaskHandle;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MANIFEST_CHUNK;
+use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
+use hayloft_common::slice;
+use hayloft_proto::transport::flow_control::Direction;
+use hayloft_proto::transport::flow_control::window::{ReadAhead, Transfer};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The limit on attempts to fetch a block while too few nodes respond.
+const FETCH_ATTEMPTS: u32 = 4;
+
+/// A fetch in flight. Dropping it cancels the fetch.
+pub(crate) struct Fetch {
+    pub(crate) piece: Piece,
+    result: oneshot::Receiver<DomainResult<(Bytes, Claim)>>,
+    task: TaskHandle,
+}
+
+impl Drop for Fetch {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Fetch {
+    /// `claim` must cover [`Piece::memory`].
+    pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
+        let (done, result) = oneshot::channel();
+        let (fetcher, requested) = (blocks.clone(), piece.clone());
+        let task = blocks.rows.env.spawn("block fetch", async move {
+            let fetched = fetcher.fetch(requested, claim).await;
+            // The receiver is gone if the client has disconnected.
+            let _ = done.send(fetched);
+        });
+        Self { piece, result, task }
+    }
+
+    /// The plain bytes of the piece. `customer_key` is needed if the fetch was started with a masked key.
+    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> DomainResult<Bytes> {
+        let Ok(fetched) = (&mut self.result).await else {
+            return Err(DomainError::Internal("a block fetch was cancelled".into()));
+        };
+        let (mut bytes, claim) = fetched?;
+        if self.piece.is_masked() {
+            let customer_key = customer_key.ok_or(DomainError::CustomerKeyMissing)?;
+            bytes = self.piece.unmasked(Some(customer_key)).decrypt(bytes)?;
+        }
+        Ok(hold(bytes, claim))
+    }
+}
+
+impl Blocks {
+    /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
+    async fn fetch(&self, piece: Piece, mut claim: Claim) -> DomainResult<(Bytes, Claim)> {
+        let stored = piece.stored();
+        let requested = if piece.is_masked() { &stored } else { &piece };
+        if stored.is_small() {
+            match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
+                Ok(slice) => return Ok((requested.decrypt(slice)?, claim)),
+                // Older nodes do not support slices.
+                Err(error) => {
+                    tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
+                }
+            }
+            claim = self.memory.downloads.claim(piece.block_memory()).await?;
+        }
+        let block = self.fetch_block(requested.entry).await?;
+        Ok((block.slice(requested.from..requested.to), claim))
+    }
+
+    /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
+    async fn fetch_block(&self, entry: BlockEntry) -> DomainResult<Bytes> {
+        let (len, mut retries) = (entry.len as usize, 0);
+        loop {
+            let fetched = match entry.key {
+                None => self.rows.store.get_block(entry.hash, len).await,
+                Some(key) => self.rows.store.get_decrypted(entry.hash, key, len).await,
+            };
+            match fetched.map_err(DomainError::from) {
+                Ok(plain) if plain.len() == len => return Ok(plain),
+                Ok(_) => {
+                    let detail =
+                        format!("block {} does not have the length recorded in its object", entry.hash);
+                    return Err(DomainError::Damaged { detail });
+                }
+                Err(error) if error.is_retryable() && retries + 1 < FETCH_ATTEMPTS => {
+                    retries += 1;
+                    tokio::time::sleep(Duration::from_millis(50 << retries)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Iterates over the pieces of a range.
+struct Plan {
+    version: VersionId,
+    /// Loaded block entries that have not been yielded yet. The first starts at object offset `position`.
+    blocks: VecDeque<BlockEntry>,
+    position: u64,
+    /// The next manifest row to read, and how many there are.
+    chunk: u32,
+    chunks: u32,
+    digests: Vec<Hash>,
+    range: Range<u64>,
+}
+
+/// A byte range of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub(crate) entry: BlockEntry,
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+}
+
+impl Piece {
+    pub(crate) fn whole(entry: BlockEntry) -> Self {
+        Self { entry, from: 0, to: entry.len as usize }
+    }
+
+    pub(crate) fn unmasked(&self, customer_key: Option<&CustomerKey>) -> Self {
+        Self { entry: unmasked(self.entry, customer_key), from: self.from, to: self.to }
+    }
+
+    fn is_masked(&self) -> bool {
+        self.entry.key.is_some_and(|key| key.is_masked())
+    }
+
+    /// Maps this piece to the range of stored bytes that contains it. The result has no key, so fetching it does not decrypt.
+    fn stored(&self) -> Self {
+        let Some(key) = self.entry.key else { return self.clone() };
+        let entry = BlockEntry { hash: self.entry.hash, len: key.stored_len() as u32, key: None };
+        let range = key.stored_range(&(self.from..self.to)).unwrap_or(0..key.stored_len());
+        Self { entry, from: range.start, to: range.end }
+    }
+
+    /// Decrypts this piece from the stored bytes that [`Piece::stored`] selects.
+    fn decrypt(&self, stored: Bytes) -> DomainResult<Bytes> {
+        let Some(key) = self.entry.key else { return Ok(stored) };
+        let range = self.from..self.to;
+        let plain = if key.stored_range(&range).is_some() {
+            key.decrypt_range(&stored, &range)
+        } else {
+            key.decrypt(stored, self.entry.len as usize).map(|plain| plain.slice(range))
+        };
+        plain.map_err(|error| undecryptable(&self.entry, error))
+    }
+
+    pub(crate) fn is_whole(&self) -> bool {
+        self.from == 0 && self.to == self.entry.len as usize
+    }
+
+    /// Whether a [`Piece::stored`] is small enough to fetch as a slice.
+    fn is_small(&self) -> bool {
+        let (len, range) = (self.entry.len as usize, self.from..self.to);
+        2 * range.len() <= len && slice::exists(len, &range)
+    }
+
+    /// The memory needed to fetch this piece.
+    pub(crate) fn memory(&self) -> usize {
+        let stored = self.stored();
+        if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
+    }
+
+    fn block_memory(&self) -> usize {
+        self.entry.stored_len().max(self.entry.len as usize)
+    }
+}
+
+impl Plan {
+    fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
+        // Normalize an empty range, so that it yields no pieces instead of one empty piece.
+        let range = if range.is_empty() { 0..0 } else { range };
+        let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
+        let plan = |blocks: &[BlockEntry], position, chunk, chunks| Self {
+            version,
+            blocks: blocks.iter().copied().collect(),
+            position,
+            chunk,
+            chunks,
+            digests: digests.to_vec(),
+            range: range.clone(),
+        };
+        match data {
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => plan(&[], 0, 0, 0),
+            ObjectData::Blocks(blocks) => plan(blocks, 0, 0, 0),
+            ObjectData::Manifest { chunk_offsets, first, .. } => {
+                let chunks = chunk_offsets.len() as u32;
+                let covered: u64 = first.iter().map(|b| u64::from(b.len)).sum();
+                // The object's row repeats the first blocks. A range that starts after them needs a manifest row.
+                if range.start < covered {
+                    plan(first, 0, 0, chunks)
+                } else {
+                    let chunk = chunk_offsets.partition_point(|o| *o <= range.start).saturating_sub(1);
+                    plan(&[], chunk_offsets.get(chunk).copied().unwrap_or(0), chunk as u32, chunks)
+                }
+            }
+        }
+    }
+
+    /// The next piece from the block entries already loaded.
+    fn pop(&mut self) -> Option<Piece> {
+        while self.position < self.range.end {
+            let entry = self.blocks.pop_front()?;
+            let (start, len) = (self.position, u64::from(entry.len));
+            self.position += len;
+            if self.position > self.range.start {
+                let from = self.range.start.saturating_sub(start).min(len) as usize;
+                let to = (self.range.end - start).min(len) as usize;
+                return Some(Piece { entry, from, to });
+            }
+        }
+        None
+    }
+
+    async fn next(&mut self, blocks: &Arc<Blocks>) -> DomainResult<Option<Piece>> {
+        loop {
+            if let Some(piece) = self.pop() {
+                return Ok(Some(piece));
+            }
+            if self.position >= self.range.end {
+                return Ok(None);
+            }
+            if self.chunk >= self.chunks {
+                let detail = format!("the block list of version {} is truncated", self.version);
+                return Err(DomainError::Damaged { detail });
+            }
+            let mut blocks =
+                VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);
+            if self.chunk == 0 {
+                // `first` repeats the start of row 0, so skip the blocks already used.
+                let mut skip = self.position;
+                while let Some(block) = blocks.front().filter(|b| u64::from(b.len) <= skip) {
+                    skip -= u64::from(block.len);
+                    blocks.pop_front();
+                }
+            }
+            self.blocks = blocks;
+            self.chunk += 1;
+        }
+    }
+}
+
+/// All pieces of a range, for operations that work on block entries instead of a byte stream.
+pub(crate) async fn pieces(
+    blocks: &Arc<Blocks>,
+    version: VersionId,
+    data: &ObjectData,
+    range: Range<u64>,
+) -> DomainResult<Vec<Piece>> {
+    let mut plan = Plan::new(version, data, range);
+    let mut out = Vec::new();
+    while let Some(piece) = plan.next(blocks).await? {
+        out.push(piece);
+    }
+    Ok(out)
+}
+
+/// The first piece of a range, if it is known without a manifest row.
+pub(crate) fn first_piece(data: &ObjectData, range: Range<u64>) -> Option<Piece> {
+    Plan::new(VersionId::default(), data, range).pop()
+}
+
+struct Download {
+    blocks: Arc<Blocks>,
+    plan: Plan,
+    /// Fetches in flight, in order.
+    fetches: VecDeque<Fetch>,
+    transfer: Transfer,
+    read_ahead: ReadAhead,
+    /// When the client was last given a piece, and its length.
+    last_delivery: Option<(Duration, usize)>,
+    /// A piece that did not fit the window or the memory budget.
+    deferred: Option<Piece>,
+    prefetched: Option<Fetch>,
+    customer_key: Option<CustomerKey>,
+}
+
+impl Download {
+    /// Returns the next piece to fetch, or `None` at the end of the range.
+    ///
+    /// Also returns `None` if the next piece needs a manifest row while only a few fetches are in flight, so that those are
+    /// delivered first. With many fetches in flight the row is read at once, because draining them would leave the link idle for
+    /// two round trips.
+    async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
+        if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
+            return Ok(Some(piece));
+        }
+        if self.fetches.is_empty() || self.fetches.len() > MIN_GET_WINDOW {
+            self.plan.next(&self.blocks).await
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
+    fn has_capacity(&self, bytes: usize) -> bool {
+        let in_flight = self.fetches.len();
+        self.blocks.memory.downloads.can_spare(bytes)
+            && (in_flight + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
+            && self.transfer.admits(in_flight, bytes)
+    }
+
+    /// Starts fetches until the window is full.
+    async fn fill(&mut self) -> DomainResult<()> {
+        while let Some(planned) = self.next_piece().await? {
+            let customer_key = self.customer_key.as_ref();
+            let piece = planned.unmasked(customer_key);
+            if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
+                self.fetches.push_back(fetch);
+                continue;
+            }
+            let bytes = piece.memory();
+            let claim = if self.fetches.is_empty() {
+                self.blocks.memory.downloads.claim(bytes).await?
+            } else if self.has_capacity(bytes)
+                && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
+            {
+                claim
+            } else {
+                self.deferred = Some(planned);
+                return Ok(());
+            };
+            self.transfer
+                .record_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
+            self.fetches.push_back(Fetch::start(&self.blocks, piece, claim));
+        }
+        Ok(())
+    }
+
+    async fn next(&mut self) -> DomainResult<Option<Bytes>> {
+        if let Some((sent, bytes)) = self.last_delivery.take() {
+            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(sent));
+        }
+        self.fill().await?;
+        let Some(fetch) = self.fetches.pop_front() else { return Ok(None) };
+        let plain = fetch.wait(self.customer_key.as_ref()).await?;
+        self.last_delivery = Some((self.blocks.rows.env.now(), plain.len()));
+        Ok(Some(plain))
+    }
+}
+
+/// The bytes of `range`. `customer_key` must have been verified. After an error the stream ends.
+pub(crate) fn read(
+    blocks: Arc<Blocks>,
+    version: VersionId,
+    data: &ObjectData,
+    range: Range<u64>,
+    customer_key: Option<CustomerKey>,
+    prefetched: Option<Fetch>,
+) -> BoxStream<'static, DomainResult<Bytes>> {
+    if range.is_empty() {
+        return stream::empty().boxed();
+    }
+    if let Some(bytes) = inline_bytes(data, customer_key.as_ref()).transpose() {
+        let piece = bytes.and_then(|bytes| {
+            let range = range.start as usize..(range.end as usize).min(bytes.len());
+            bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
+                detail: format!("version {version} is shorter than its recorded size"),
+            })
+        });
+        return stream::once(async move { piece }).boxed();
+    }
+    let transfer = blocks.start_transfer(Direction::Download, MIN_GET_WINDOW);
+    let download = Download {
+        blocks,
+        plan: Plan::new(version, data, range),
+        fetches: VecDeque::new(),
+        transfer,
+        read_ahead: ReadAhead::default(),
+        last_delivery: None,
+        deferred: None,
+        prefetched,
+        customer_key,
+    };
+    stream::unfold(Some(download), |download| async move {
+        let mut download = download?;
+        match download.next().await {
+            Ok(Some(bytes)) => Some((Ok(bytes), Some(download))),
+            Ok(None) => None,
+            Err(error) => Some((Err(error), None)),
+        }
+    })
+    .boxed()
+}
+
+/// Encodes a block list for an object's row. Any manifest rows must be written already.
+pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
+    /// Blocks repeated in the row: enough to start a download while the first manifest row is read.
+    const ROW_PREFIX_BLOCKS: usize = 16;
+    if blocks.len() <= hayloft_common::limits::MAX_ROW_BLOCKS {
+        return ObjectData::Blocks(blocks);
+    }
+    let mut offset = 0u64;
+    let chunk_offsets = blocks
+        .chunks(MANIFEST_CHUNK)
+        .map(|chunk| {
+            let start = offset;
+            offset += chunk.iter().map(|b| u64::from(b.len)).sum::<u64>();
+            start
+        })
+        .collect();
+    let digests = blocks.chunks(MANIFEST_CHUNK).filter_map(ManifestRow::digest).collect();
+    ObjectData::Manifest { chunk_offsets, first: blocks[..ROW_PREFIX_BLOCKS].to_vec(), digests }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn entry(i: u8, len: u32) -> BlockEntry {
+        BlockEntry { hash: Hash([i; 32]), len, key: None }
+    }
+
+    proptest! {
+        #[test]
+        fn a_plan_covers_its_range_exactly(
+            lens in prop::collection::vec(1u32..20, 1..12), a in 0u64..120, b in 0u64..120,
+        ) {
+            let total: u64 = lens.iter().map(|l| u64::from(*l)).sum();
+            let (start, end) = (a.min(b).min(total), a.max(b).min(total));
+            let blocks: Vec<_> = (0u8..).zip(&lens).map(|(i, l)| entry(i, *l)).collect();
+            let data = ObjectData::Blocks(blocks.clone());
+            let mut plan = Plan::new(VersionId::default(), &data, start..end);
+            let mut found = Vec::new();
+            while let Some(piece) = plan.pop() {
+                prop_assert!(piece.from < piece.to);
+                found.extend((piece.from..piece.to).map(|position| (piece.entry.hash, position)));
+            }
+            let all: Vec<_> = blocks.iter().flat_map(|b| (0..b.len as usize).map(|position| (b.hash, position))).collect();
+            prop_assert_eq!(found, all[start as usize..end as usize].to_vec());
+        }
+    }
+}

@@ -1,0 +1,494 @@
+//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its row.
+//!
+//! Each byte is copied once, from the HTTP chunks into the block's buffer. That buffer is laid out as an uncompressed envelope
+//! (the stored format of a block), so it can be sent as it is. Compression and encryption each add one more copy. Compression,
+//! encryption and hashing run in the blocking pool, digests in a separate task. Memory for the buffer and its stored form is
+//! claimed before a block is started. Bodies known to be small have their own budget, so they never queue behind large ones. A
+//! block costs two or three allocations, plus those of the RPC.
+//!
+//! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives,
+//! so the upload ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last
+//! blocks are in flight.
+//!
+//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload is
+//! not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in flight, and
+//! garbage collection later removes what was stored.
+
+use super::Blocks;
+use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
+use super::budget::{Budget, Claim, hold};
+use super::checksum::{Checksum, ChecksumAlgorithm};
+use super::digest::{DigestTask, Digester, Digests};
+use super::references::{ReferencedBlocks, Referrer};
+use crate::error::{DomainError, DomainResult};
+use crate::limits::{MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, OFFLOAD_BYTES, UPLOAD_STALL_TIMEOUT};
+use crate::rows::dual_instant::DualInstant;
+use bytes::{Buf as _, Bytes};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use hayloft_common::block;
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
+use hayloft_common::map::HashMap;
+use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
+use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_proto::transport::flow_control::Direction::Upload;
+use hayloft_proto::transport::flow_control::window::Transfer;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Where a received body is stored.
+pub(crate) enum Content {
+    /// In the row, in its stored encoding.
+    Inline(ObjectData),
+    Blocks(ReferencedBlocks),
+    /// In a single block that is not sent yet: see [`Target::defers_single_block`].
+    SingleBlock(EncodedBlock),
+}
+
+/// A block as it is stored.
+#[derive(Clone)]
+pub(crate) struct EncodedBlock {
+    pub(crate) entry: BlockEntry,
+    pub(crate) envelope: Bytes,
+}
+
+/// A complete body that has passed its checks.
+pub(crate) struct Received {
+    pub(crate) size: u64,
+    pub(crate) digests: Digests,
+    pub(crate) content: Content,
+}
+
+/// The version that the blocks belong to.
+pub(crate) struct Target {
+    pub(crate) version: VersionId,
+    pub(crate) owner: BlockOwner,
+    pub(crate) class: StorageClass,
+    /// Bodies up to this many bytes are stored inline.
+    pub(crate) inline_max: usize,
+    /// Return a single-block body unsent, so that the caller can store the block together with the object row.
+    pub(crate) defers_single_block: bool,
+    /// Extra checksum to compute.
+    pub(crate) algorithm: Option<ChecksumAlgorithm>,
+}
+
+impl Target {
+    pub(crate) fn referrer(&self) -> Referrer<'_> {
+        Referrer { version: self.version, owner: &self.owner, class: self.class }
+    }
+}
+
+/// A block being filled: the kind byte of a raw envelope, then plain bytes.
+struct BlockBuffer<'a> {
+    envelope: Vec<u8>,
+    capacity: usize,
+    memory: &'a Budget,
+    claim: Claim,
+}
+
+impl BlockBuffer<'_> {
+    /// Moves as much of `piece` as fits.
+    fn take(&mut self, piece: &mut Bytes) {
+        let n = (self.capacity - self.envelope.len()).min(piece.len());
+        if self.envelope.len() + n > self.envelope.capacity() {
+            // Reserve the full size, because doubling would overshoot it.
+            self.envelope.reserve_exact(self.capacity - self.envelope.len());
+        }
+        self.envelope.extend_from_slice(&piece[..n]);
+        piece.advance(n);
+    }
+
+    fn is_full(&self) -> bool {
+        self.envelope.len() == self.capacity
+    }
+}
+
+/// The time spent waiting for the client since it last sent [`MIN_PROGRESS_BYTES`].
+#[derive(Default)]
+struct StallGuard {
+    waited: Duration,
+    transferred: usize,
+}
+
+impl StallGuard {
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it has claimed from `held_budget`.
+    async fn next(&mut self, body: &mut Body, held_budget: Option<&Budget>) -> DomainResult<Option<Bytes>> {
+        let piece = loop {
+            let contended = async {
+                match held_budget {
+                    Some(memory) => memory.contended().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let began = Instant::now();
+            // `biased` polls the body first, so data that has arrived is accepted even after the stall timeout.
+            let piece = tokio::select! { biased;
+                piece = body.next() => Some(piece),
+                () = contended => {
+                    let remaining = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
+                    tokio::time::timeout(remaining, body.next()).await.ok()
+                }
+            };
+            self.waited += began.elapsed();
+            match piece {
+                Some(piece) => break piece.transpose()?,
+                None if held_budget.is_some_and(Budget::has_waiters) => {
+                    let what = "the upload stalled while other requests were waiting for its buffer";
+                    return Err(DomainError::Overloaded { what });
+                }
+                None => {}
+            }
+        };
+        self.transferred += piece.as_ref().map_or(0, Bytes::len);
+        if self.transferred >= MIN_PROGRESS_BYTES {
+            *self = Self::default();
+        }
+        Ok(piece)
+    }
+}
+
+/// The blocks in flight and those already stored.
+#[derive(Default)]
+struct Sends<'a> {
+    calls: FuturesUnordered<BoxFuture<'a, DomainResult<Option<Hash>>>>,
+    /// Each block's send time, or `None` once it is stored.
+    sent: HashMap<Hash, Option<DualInstant>>,
+}
+
+impl Sends<'_> {
+    /// Waits for a send to end. `None` if none is in flight.
+    async fn next(&mut self) -> Option<DomainResult<()>> {
+        let sent = self.calls.next().await?;
+        Some(sent.map(|block| {
+            if let Some(block) = block {
+                self.sent.insert(block, None);
+            }
+        }))
+    }
+
+    /// The earliest time at which the reference of a block in flight may have been written.
+    fn oldest(&self) -> Option<DualInstant> {
+        self.sent.values().flatten().copied().reduce(DualInstant::min)
+    }
+}
+
+/// Awaits `work` while driving the sends. A failed send aborts it.
+async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> DomainResult<T> {
+    let mut work = pin!(work);
+    loop {
+        // Polling the sends first cannot starve `work`: there are few of them, and each completes only once.
+        tokio::select! { biased;
+            Some(sent) = sends.next() => sent?,
+            out = &mut work => return Ok(out),
+        }
+    }
+}
+
+struct Receiver<'a> {
+    blocks: &'a Arc<Blocks>,
+    target: &'a Target,
+    customer_key: Option<&'a CustomerKey>,
+    sends: Sends<'a>,
+    window: Transfer,
+    digests: Option<DigestTask>,
+    entries: Vec<BlockEntry>,
+    /// A lower bound on when the references of stored blocks were last written or renewed.
+    since: DualInstant,
+    /// The next renewal, by `Env::now`.
+    renew_at: Duration,
+    stall_guard: StallGuard,
+}
+
+/// Receives a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
+pub(crate) async fn receive(
+    blocks: &Arc<Blocks>,
+    target: &Target,
+    checks: &BodyChecks,
+    mut body: Body,
+) -> DomainResult<Received> {
+    if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE && !checks.is_internal) {
+        return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
+    }
+    let mut receiver = Receiver {
+        blocks,
+        target,
+        customer_key: checks.customer_key.as_ref(),
+        sends: Sends::default(),
+        window: blocks.start_transfer(Upload, MIN_PUT_WINDOW),
+        digests: None,
+        entries: Vec::new(),
+        since: DualInstant::now(&blocks.rows.env),
+        renew_at: blocks.rows.env.now() + HEARTBEAT,
+        stall_guard: StallGuard::default(),
+    };
+    let mut size = 0u64;
+    let mut buffer: Option<BlockBuffer<'_>> = None;
+    while let Some(mut piece) =
+        receiver.next_piece(&mut body, buffer.as_ref().map(|block| block.memory)).await?
+    {
+        size += piece.len() as u64;
+        check_length(size, checks.length)?;
+        while !piece.is_empty() {
+            if buffer.as_ref().is_some_and(BlockBuffer::is_full) {
+                Box::pin(receiver.send(buffer.take(), false)).await?;
+            }
+            let mut block = match buffer.take() {
+                Some(block) => block,
+                None => {
+                    receiver.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?
+                }
+            };
+            block.take(&mut piece);
+            buffer = Some(block);
+        }
+    }
+    if let Some(want) = checks.length.filter(|want| *want != size) {
+        return Err(DomainError::IncompleteBody { got: size, want });
+    }
+    let (digests, content) = receiver.finish(size, buffer).await?;
+    check_digests(checks, &digests)?;
+    Ok(Received { size, digests, content })
+}
+
+fn check_length(size: u64, declared: Option<u64>) -> DomainResult<()> {
+    if let Some(length) = declared.filter(|length| size > *length) {
+        let reason = format!("the body is longer than the declared {length} bytes");
+        return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
+    }
+    if declared.is_none() && size > MAX_PUT_SIZE {
+        return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
+    }
+    Ok(())
+}
+
+fn check_digests(checks: &BodyChecks, digests: &Digests) -> DomainResult<()> {
+    if checks.md5.is_some_and(|md5| md5 != digests.md5) {
+        return Err(DomainError::BadDigest);
+    }
+    let Some(request) = &checks.checksum else { return Ok(()) };
+    let expected = match &request.expected {
+        Expected::Unknown => return Ok(()),
+        Expected::Value(value) => value,
+        Expected::Trailer(trailer) => trailer.get().ok_or(DomainError::MissingTrailer)?,
+    };
+    match &digests.checksum {
+        Some(Checksum { algorithm, value, .. }) if *algorithm == request.algorithm => {
+            if value == expected {
+                Ok(())
+            } else {
+                let (expected, found) = (hex::encode(expected), hex::encode(value));
+                Err(DomainError::BadChecksum { algorithm: *algorithm, expected, found })
+            }
+        }
+        other => Err(DomainError::ChecksumMismatch { wanted: other.as_ref().map(|c| c.algorithm) }),
+    }
+}
+
+impl<'a> Receiver<'a> {
+    /// Reads the next chunk while driving sends and renewals. `held_budget` is the budget in which the upload has a claim.
+    async fn next_piece(
+        &mut self,
+        body: &mut Body,
+        held_budget: Option<&Budget>,
+    ) -> DomainResult<Option<Bytes>> {
+        loop {
+            let remaining = self.renew_at.saturating_sub(self.blocks.rows.env.now());
+            // Skip the read if the renewal is due. An expired timeout still polls the body first, so an always-ready body would
+            // postpone the renewal indefinitely.
+            if !remaining.is_zero() {
+                let next = tokio::time::timeout(remaining, self.stall_guard.next(body, held_budget));
+                if let Ok(piece) = while_sending(&mut self.sends, next).await? {
+                    return piece;
+                }
+            }
+            Box::pin(self.renew()).await?;
+        }
+    }
+
+    /// Renews the references, so that storage nodes do not consider the upload abandoned.
+    async fn renew(&mut self) -> DomainResult<()> {
+        let stored: Vec<BlockEntry> = {
+            let sent = &self.sends.sent;
+            self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
+        };
+        // The renewal skips blocks in flight, so `since` must not advance past the start of the oldest send.
+        let oldest = self.sends.oldest();
+        let blocks = self.blocks.clone();
+        let renewal = blocks.renew(self.target.referrer(), &stored, self.since);
+        let renewed = while_sending(&mut self.sends, renewal).await??;
+        self.renew_at = blocks.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+        if let Some(since) = renewed {
+            self.since = oldest.map_or(since, |oldest| oldest.min(since));
+        }
+        Ok(())
+    }
+
+    /// Claims memory for the next block. `remaining`: bytes still to come, if known.
+    async fn allocate_buffer(&mut self, remaining: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
+        let config = &self.blocks.config;
+        let encrypts = self.blocks.encrypts(self.customer_key);
+        let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
+        let plain = remaining.map_or(max_len, |remaining| remaining.clamp(1, max_len as u64) as usize);
+        let memory = match remaining {
+            Some(remaining) if remaining <= config.inline_max as u64 => &self.blocks.memory.small,
+            _ => &self.blocks.memory.uploads,
+        };
+        let claim =
+            memory.claim(plain + if encrypts { encrypted_len(plain) + block::OVERHEAD } else { plain });
+        let claim = while_sending(&mut self.sends, claim).await??;
+        let capacity = plain + block::OVERHEAD;
+        // Most bodies of unknown length are small, so start small.
+        let mut envelope =
+            Vec::with_capacity(if remaining.is_some() { capacity } else { capacity.min(OFFLOAD_BYTES) });
+        envelope.push(block::RAW);
+        Ok(BlockBuffer { envelope, capacity, memory, claim })
+    }
+
+    /// Encodes and sends a block.
+    async fn send(&mut self, buffer: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
+        let Some(buffer) = buffer else { return Ok(()) };
+        let EncodedBlock { entry, envelope } = self.encode(buffer, is_last).await?;
+        self.entries.push(entry);
+        if !self.sends.sent.contains_key(&entry.hash) {
+            self.put(entry.hash, envelope).await?;
+        }
+        Ok(())
+    }
+
+    /// Compresses, encrypts and hashes a block.
+    async fn encode(&mut self, buffer: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
+        let BlockBuffer { envelope, mut claim, .. } = buffer;
+        let len = envelope.len() - block::OVERHEAD;
+        let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
+            Some(part) => hold(envelope, part),
+            None => Bytes::from(envelope),
+        };
+        let plain = raw.slice(block::OVERHEAD..);
+        let digests = self
+            .digests
+            .get_or_insert_with(|| DigestTask::start(self.blocks, Digester::new(self.target.algorithm)));
+        while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
+        let level = self.blocks.config.compression;
+        // The cluster may have become encrypted since the block was begun. The commit encrypts any blocks stored in plaintext.
+        let encrypts = self.blocks.encrypts(self.customer_key) && len <= MAX_PLAIN_BLOCK;
+        let secret = encrypts.then(|| self.blocks.new_secret(self.entries.len(), self.customer_key));
+        let encode = move || {
+            if let Some(secret) = secret {
+                let EncodedBlock { entry, envelope } = secret.encrypt(&plain, level);
+                return (entry, Some(envelope));
+            }
+            let entry = BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None };
+            (entry, level.and_then(|level| block::compressed(&plain, level)))
+        };
+        let (entry, encoded) = if len <= OFFLOAD_BYTES {
+            encode()
+        } else {
+            while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(encode)).await??
+        };
+        let envelope = match encoded {
+            Some(encoded) => {
+                let part = claim.split(encoded.len());
+                hold(encoded, part.unwrap_or(claim))
+            }
+            None => raw,
+        };
+        Ok(EncodedBlock { entry, envelope })
+    }
+
+    /// Whether the window admits a block of `bytes`, whose memory is claimed already. True if nothing is in flight.
+    fn has_capacity(&self, bytes: usize) -> bool {
+        let in_flight = self.sends.calls.len();
+        (in_flight < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0))
+            && self.window.admits(in_flight, bytes)
+    }
+
+    async fn put(&mut self, hash: Hash, envelope: Bytes) -> DomainResult<()> {
+        let bytes = envelope.len();
+        while !self.has_capacity(bytes) {
+            if let Some(sent) = self.sends.next().await {
+                sent?;
+            }
+        }
+        self.sends.sent.insert(hash, Some(DualInstant::now(&self.blocks.rows.env)));
+        let (blocks, referrer) = (self.blocks, self.target.referrer());
+        self.window.record_round_trip(blocks.rows.store.round_trip(&hash, Upload));
+        self.sends.calls.push(Box::pin(async move {
+            blocks.put_block(referrer, hash, envelope).await?;
+            Ok(Some(hash))
+        }));
+        Ok(())
+    }
+
+    /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
+    async fn finish(self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
+        if self.entries.is_empty() && size <= self.target.inline_max as u64 {
+            let mut envelope = last.map_or_else(|| vec![block::RAW], |buffer| buffer.envelope);
+            envelope.drain(..block::OVERHEAD);
+            let mut digester = Digester::new(self.target.algorithm);
+            digester.update(&envelope);
+            let data = self.blocks.inline(envelope, self.customer_key);
+            return Ok((digester.finish(), Content::Inline(data)));
+        }
+        // Boxed, to keep the future of a small upload small.
+        Box::pin(self.finish_blocks(last)).await
+    }
+
+    async fn finish_blocks(mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
+        if self.target.defers_single_block
+            && self.entries.is_empty()
+            && let Some(buffer) = last
+        {
+            let encoded = self.encode(buffer, true).await?;
+            return Ok((self.finish_digests().await?, Content::SingleBlock(encoded)));
+        }
+        self.send(last, true).await?;
+        if self.entries.len() > MAX_ROW_BLOCKS {
+            let (blocks, version, entries) = (self.blocks.clone(), self.target.version, self.entries.clone());
+            self.sends.calls.push(Box::pin(async move {
+                blocks.write_manifest(version, &entries).await?;
+                Ok(None)
+            }));
+        }
+        while let Some(sent) = self.sends.next().await {
+            sent?;
+        }
+        let digests = self.finish_digests().await?;
+        Ok((digests, Content::Blocks(ReferencedBlocks { blocks: self.entries, since: self.since })))
+    }
+
+    async fn finish_digests(&mut self) -> DomainResult<Digests> {
+        match self.digests.take() {
+            Some(task) => task.finish().await,
+            None => Ok(Digester::new(self.target.algorithm).finish()),
+        }
+    }
+}
+
+impl Blocks {
+    /// Stores a block and its reference on a write quorum.
+    pub(super) async fn put_block(
+        &self,
+        referrer: Referrer<'_>,
+        block: Hash,
+        envelope: Bytes,
+    ) -> DomainResult<()> {
+        Ok(self.rows.store.put_block(block, self.reference(referrer, block), envelope).await?)
+    }
+
+    /// Stores the only block of a body.
+    pub(crate) async fn store_encoded(
+        &self,
+        referrer: Referrer<'_>,
+        EncodedBlock { entry, envelope }: EncodedBlock,
+    ) -> DomainResult<ReferencedBlocks> {
+        let since = DualInstant::now(&self.rows.env);
+        self.put_block(referrer, entry.hash, envelope).await?;
+        Ok(ReferencedBlocks { blocks: vec![entry], since })
+    }
+}

@@ -1,0 +1,297 @@
+//! Writes and renews block references (the rows that protect a version's blocks from garbage collection), and handles the manifest
+//! rows that hold long block lists.
+//!
+//! A new reference to a stored block usually moves no data. If the responding nodes have too few shares (full copies or
+//! erasure-coded fragments) for the reference's storage class, the gateway reads the block and stores it again. This can affect
+//! every block of a large object that is copied while a zone is down, or from the coded class to the standard one.
+
+use super::Blocks;
+use super::budget::hold;
+use crate::error::{DomainError, DomainResult};
+use crate::limits::{BLOCK_REWRITE_CONCURRENCY, REFER_BATCH};
+use crate::rows::all;
+use crate::rows::dual_instant::DualInstant;
+use crate::store::{RefPurpose, StoreError, row_bytes};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use hayloft_common::block;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::{MANIFEST_CHUNK, MAX_ROW_BLOCKS};
+use hayloft_common::map::HashSet;
+use hayloft_common::schema::{
+    BlockEntry, BlockOwner, BlockRefRow, ManifestRow, StorageClass, placement_hash_of,
+    placement_hash_of_block,
+};
+use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
+use hayloft_proto::message::table::{RowBytes, WriteMode};
+use std::collections::BTreeMap;
+
+/// The version or part whose references are written.
+#[derive(Clone, Copy)]
+pub(crate) struct Referrer<'a> {
+    pub(crate) version: VersionId,
+    pub(crate) owner: &'a BlockOwner,
+    pub(crate) class: StorageClass,
+}
+
+/// A version's ordered list of durably stored, referenced blocks. Lists longer than `MAX_ROW_BLOCKS` also have manifest rows.
+pub(crate) struct ReferencedBlocks {
+    pub(crate) blocks: Vec<BlockEntry>,
+    /// A lower bound on when each reference was last written or renewed.
+    pub(crate) since: DualInstant,
+}
+
+impl ReferencedBlocks {
+    /// Whether the version may be committed unchanged: no node can have begun to delete its references.
+    pub(crate) fn is_fresh(&self, env: &Env) -> bool {
+        self.blocks.is_empty() || self.since.age(env) <= COMMIT_MAX_AGE
+    }
+}
+
+/// The error for references that were not renewed in time.
+pub(crate) fn stale_references_error() -> DomainError {
+    let detail = "the upload's block references could not be renewed in time; restart the upload";
+    DomainError::unavailable(detail)
+}
+
+fn renewal_failed(error: &DomainError) -> DomainError {
+    tracing::warn!(%error, "cannot renew the block references of an upload; aborting the upload");
+    stale_references_error()
+}
+
+impl Blocks {
+    /// Builds a live reference to a block, dated now.
+    pub(crate) fn reference(&self, referrer: Referrer<'_>, block: Hash) -> RowBytes {
+        let Referrer { version, owner, class } = referrer;
+        let created_ms = self.rows.env.wall_millis();
+        row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
+    }
+
+    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::re_replicate`] before the version is committed. One
+    /// round trip for any number of blocks.
+    pub(crate) async fn add_references(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> DomainResult<Vec<BlockEntry>> {
+        Ok(self.write_references(referrer, blocks, RefPurpose::New(referrer.class)).await?)
+    }
+
+    /// Moves existing references to a storage class that needs less of each block per node, so no block has to be rewritten.
+    pub(crate) async fn change_class(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> DomainResult<()> {
+        self.write_references(referrer, blocks, RefPurpose::Renewal).await?;
+        Ok(())
+    }
+
+    /// Returns the distinct blocks that have too few stored shares. `Conflict` if the version's references were deleted.
+    async fn write_references(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+        purpose: RefPurpose,
+    ) -> Result<Vec<BlockEntry>, StoreError> {
+        let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
+        let mut seen = HashSet::default();
+        for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
+            let placement = placement_hash_of_block(&entry.hash);
+            let partition = self.rows.store.partition_of(&placement);
+            let (_, rows) = partitions.entry(partition).or_insert_with(|| (placement, Vec::new()));
+            rows.push(self.reference(referrer, entry.hash));
+        }
+        let mut calls = Vec::new();
+        for (placement, rows) in partitions.into_values() {
+            for batch in rows.chunks(REFER_BATCH) {
+                calls.push(self.rows.store.refer_blocks(placement, batch.to_vec(), purpose));
+            }
+        }
+        let mut under_replicated: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
+        Ok(blocks.iter().filter(|entry| under_replicated.remove(&entry.hash)).copied().collect())
+    }
+
+    /// Reads blocks that have too few shares (`under_replicated`) and stores full copies on a write quorum, renewing all references meanwhile.
+    /// `Damaged` if a block is lost.
+    pub(crate) async fn re_replicate(
+        &self,
+        referrer: Referrer<'_>,
+        referenced: &mut ReferencedBlocks,
+        under_replicated: Vec<BlockEntry>,
+    ) -> DomainResult<()> {
+        if under_replicated.is_empty() {
+            return Ok(());
+        }
+        // Boxed, to keep the futures of all writes small.
+        Box::pin(self.while_renewing(
+            referrer,
+            referenced,
+            self.re_replicate_blocks(referrer, under_replicated),
+        ))
+        .await
+    }
+
+    async fn re_replicate_blocks(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
+        let mut transfers = stream::iter(blocks)
+            .map(|entry| self.re_replicate_block(referrer, entry))
+            .buffer_unordered(BLOCK_REWRITE_CONCURRENCY);
+        while transfers.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn re_replicate_block(&self, referrer: Referrer<'_>, entry: BlockEntry) -> DomainResult<()> {
+        // One claim covers the block and its envelope, so that no transfer waits for memory while it holds some.
+        let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
+        let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
+        let level = self.config.compression.filter(|_| entry.key.is_none());
+        let envelope = self.rows.env.run_blocking(move || block::encode(&stored, level)).await?;
+        self.put_block(referrer, entry.hash, hold(envelope, claim)).await
+    }
+
+    /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or `None` if the renewal should be
+    /// retried soon. Fails if the references are so old that they risk garbage collection.
+    pub(super) async fn renew(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+        since: DualInstant,
+    ) -> DomainResult<Option<DualInstant>> {
+        let began = DualInstant::now(&self.rows.env);
+        let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
+            Ok(under_replicated) => self.re_replicate_blocks(referrer, under_replicated).await,
+            Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
+            Err(error) => return Err(renewal_failed(&error.into())),
+        };
+        let age = since.age(&self.rows.env);
+        match renewed {
+            // The renewal finished too late: nodes may already have begun to garbage-collect the references.
+            Ok(()) if age > COMMIT_MAX_AGE => Err(stale_references_error()),
+            Ok(()) => Ok(Some(began)),
+            Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot renew the block references of an upload; will retry");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Awaits `work` while the references of an uncommitted version are renewed.
+    pub(crate) async fn while_renewing<T>(
+        &self,
+        referrer: Referrer<'_>,
+        referenced: &mut ReferencedBlocks,
+        work: impl Future<Output = DomainResult<T>>,
+    ) -> DomainResult<T> {
+        let heartbeat = async {
+            let mut pause = HEARTBEAT.saturating_sub(referenced.since.age(&self.rows.env));
+            loop {
+                tokio::time::sleep(pause).await;
+                let renewed = match self.renew(referrer, &referenced.blocks, referenced.since).await {
+                    Ok(renewed) => renewed,
+                    Err(error) => return error,
+                };
+                pause = if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+                referenced.since = renewed.unwrap_or(referenced.since);
+            }
+        };
+        tokio::select! { biased;
+            done = work => done,
+            error = heartbeat => Err(error),
+        }
+    }
+
+    /// Writes the manifest rows of a block list too long for its row. One round trip.
+    pub(crate) async fn write_manifest(&self, version: VersionId, blocks: &[BlockEntry]) -> DomainResult<()> {
+        let rows: Vec<_> = (0u32..)
+            .zip(blocks.chunks(MANIFEST_CHUNK))
+            .map(|(chunk, blocks)| {
+                let blocks = blocks.to_vec();
+                row_bytes(&ManifestRow { version, chunk, blocks, deleted: false, sealed: None })
+            })
+            .collect();
+        // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
+        let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
+        let placement = placement_hash_of(&version.0);
+        let write = |batch| self.rows.store.write_rows(placement, WriteMode::Put, batch);
+        all(batches.into_iter().map(write).collect()).await?;
+        Ok(())
+    }
+
+    /// One manifest row's blocks. One round trip.
+    async fn read_manifest(&self, version: VersionId, chunk: u32) -> DomainResult<Vec<BlockEntry>> {
+        let row: Option<ManifestRow> =
+            self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
+        match row {
+            Some(row) if !row.deleted => Ok(row.blocks),
+            _ => Err(DomainError::Damaged {
+                detail: format!("block list {chunk} of version {version} is missing"),
+            }),
+        }
+    }
+
+    /// One manifest row of an object, verified against the `digests` in the object's row. One round trip.
+    pub(crate) async fn read_object_manifest(
+        &self,
+        version: VersionId,
+        chunk: u32,
+        digests: &[Hash],
+    ) -> DomainResult<Vec<BlockEntry>> {
+        let blocks = self.read_manifest(version, chunk).await?;
+        if ManifestRow::digest(&blocks).as_ref() != digests.get(chunk as usize) {
+            let detail = format!("block list {chunk} of version {version} belongs to another object");
+            return Err(DomainError::Damaged { detail });
+        }
+        Ok(blocks)
+    }
+
+    /// All blocks in the `chunks` manifest rows of a part. Needs no digest check: a part's random id identifies one block list.
+    pub(crate) async fn read_part_manifests(
+        &self,
+        version: VersionId,
+        chunks: u32,
+    ) -> DomainResult<Vec<BlockEntry>> {
+        let lists = all((0..chunks).map(|chunk| self.read_manifest(version, chunk)).collect()).await?;
+        Ok(lists.concat())
+    }
+
+    /// Writes a version's references to stored blocks, and any manifest rows. One round trip, unless blocks need re-replication.
+    pub(crate) async fn adopt(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: Vec<BlockEntry>,
+    ) -> DomainResult<ReferencedBlocks> {
+        let since = DualInstant::now(&self.rows.env);
+        let manifest = self.write_manifest_if_long(referrer.version, &blocks);
+        let (under_replicated, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
+        let mut referenced = ReferencedBlocks { blocks, since };
+        self.re_replicate(referrer, &mut referenced, under_replicated).await?;
+        Ok(referenced)
+    }
+
+    /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. Redundancy is
+    /// unchanged, so no block is read or moved, and a lost block does not cause an error.
+    pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
+        let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
+        tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
+    }
+
+    pub(crate) async fn write_manifest_if_long(
+        &self,
+        version: VersionId,
+        blocks: &[BlockEntry],
+    ) -> DomainResult<()> {
+        if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
+    }
+
+    /// As [`Blocks::adopt`], for blocks that will be committed under a new version id. Fails if the new references are already stale.
+    pub(crate) async fn readopt(
+        &self,
+        referrer: Referrer<'_>,
+        referenced: &mut ReferencedBlocks,
+    ) -> DomainResult<()> {
+        *referenced = self.adopt(referrer, referenced.blocks.clone()).await?;
+        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(stale_references_error()) }
+    }
+}

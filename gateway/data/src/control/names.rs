@@ -1,0 +1,195 @@
+//! Bucket names: global aliases, each with an authoritative row, and local aliases that only one key sees.
+
+use super::Control;
+use super::buckets::no_such_bucket;
+use crate::error::{DomainError, DomainResult};
+use crate::rows::compare_and_set::CasOutcome;
+use crate::store::row_bytes;
+use hayloft_common::boxed;
+use hayloft_common::cas::{CasRow, Wanted};
+use hayloft_common::crdt::Lww;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::{AliasRow, BucketRow, KeyId, Row as _, TableId, control_partition_key};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::table::ReadRow;
+
+/// Enforces the S3 bucket naming rules that matter for compatibility with DNS and client tools.
+pub(crate) fn check_name(name: &str) -> DomainResult<()> {
+    let invalid = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
+    let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    if !(3..=63).contains(&name.len()) {
+        return invalid("it must have 3 to 63 characters");
+    }
+    if !name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.') {
+        return invalid("it may contain only lower-case letters, digits, dots and hyphens");
+    }
+    if !is_valid_edge(name.chars().next()) || !is_valid_edge(name.chars().last()) {
+        return invalid("it must begin and end with a letter or digit");
+    }
+    if name.contains("..") || name.contains(".-") || name.contains("-.") {
+        return invalid("a dot must be between letters or digits");
+    }
+    if name.split('.').count() == 4 && name.split('.').all(|p| p.parse::<u8>().is_ok()) {
+        return invalid("it must not look like an IP address");
+    }
+    if name.starts_with("xn--") || name.ends_with("-s3alias") || name.ends_with("--ol-s3") {
+        return invalid("xn--, -s3alias and --ol-s3 are reserved");
+    }
+    Ok(())
+}
+
+fn target_of(row: Option<&CasRow>) -> Option<BucketId> {
+    match row {
+        Some(CasRow::Alias(row)) => row.target.value,
+        _ => None,
+    }
+}
+
+impl Control {
+    /// The bucket that a global name resolves to.
+    pub(crate) async fn alias_target(&self, name: &str, fresh: bool) -> DomainResult<Option<BucketId>> {
+        let cached = if fresh { None } else { self.names.get(self.rows.env.now(), &name.to_owned()) };
+        match cached {
+            Some(id) => Ok(Some(id)),
+            None => Ok(self.read_alias(name).await?.and_then(|row| row.target.value)),
+        }
+    }
+
+    /// The alias row of a name, by quorum.
+    pub(crate) async fn read_alias(&self, name: &str) -> DomainResult<Option<AliasRow>> {
+        let read_at = self.rows.env.now();
+        let row: Option<AliasRow> = self.control_row(name.as_bytes()).await?;
+        match row.as_ref().and_then(|r| r.target.value) {
+            Some(id) => self.names.put(read_at, name.to_owned(), id),
+            None => self.names.remove(&name.to_owned()),
+        }
+        Ok(row)
+    }
+
+    /// Rejects a name that is invalid or taken.
+    #[boxed]
+    pub(crate) async fn check_free(&self, name: &str) -> DomainResult<()> {
+        check_name(name)?;
+        match self.alias_target(name, true).await? {
+            Some(_) => Err(DomainError::BucketAlreadyExists { name: name.to_owned() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Points a name at `target` if it now points at `from`. If it points at some other bucket, returns that bucket.
+    async fn set_alias(
+        &self,
+        name: &str,
+        from: Option<BucketId>,
+        target: Option<BucketId>,
+    ) -> DomainResult<Option<BucketId>> {
+        let row = |stamp| AliasRow { name: name.to_owned(), target: Lww::new(stamp, target) };
+        row(Stamp::ZERO).validate().map_err(DomainError::invalid_argument)?;
+        let read = ReadRow {
+            table: TableId::Alias,
+            partition_key: control_partition_key(TableId::Alias),
+            sort_key: name.as_bytes().to_vec(),
+        };
+        let expected_row = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
+        let condition = |row: Option<&CasRow>| target_of(row) == from;
+        let outcome = self
+            .rows
+            .compare_and_set(read, expected_row, condition, |stamp| vec![row_bytes(&row(stamp))])
+            .await;
+        self.names.remove(&name.to_owned());
+        match outcome? {
+            CasOutcome::Written => Ok(None),
+            CasOutcome::Failed(row) => Ok(target_of(row.as_ref()).filter(|current| Some(*current) != target)),
+        }
+    }
+
+    /// Adds or removes a name in the bucket's row.
+    async fn record_alias(&self, bucket: BucketId, name: &str, is_present: bool) -> DomainResult<()> {
+        let change =
+            |row: &mut BucketRow| self.overwrite(row.aliases.entry(name.to_owned()).or_default(), is_present);
+        self.change_bucket(bucket, change).await.map(drop)
+    }
+
+    /// Gives a bucket a global name. The alias row is authoritative: only one of several concurrent requests gets a free name.
+    #[boxed]
+    pub async fn add_global_alias(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
+        check_name(name)?;
+        self.bucket_row(bucket).await?;
+        if self.set_alias(name, None, Some(bucket)).await?.is_some() {
+            return Err(DomainError::BucketAlreadyExists { name: name.to_owned() });
+        }
+        self.record_alias(bucket, name, true).await
+    }
+
+    /// Removes a global name, unless it is the bucket's last name.
+    #[boxed]
+    pub async fn remove_global_alias(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
+        let row = self.bucket_row(bucket).await?;
+        if self.alias_target(name, true).await? != Some(bucket) {
+            return Err(no_such_bucket(name));
+        }
+        if row.names().iter().all(|n| n == name) && !self.has_local_alias(bucket).await? {
+            return Err(DomainError::LastAlias { name: name.to_owned() });
+        }
+        self.release_name(bucket, name).await?;
+        self.record_alias(bucket, name, false).await
+    }
+
+    async fn has_local_alias(&self, bucket: BucketId) -> DomainResult<bool> {
+        let keys = self.list_keys().await?;
+        Ok(keys.iter().any(|key| key.local_aliases.values().any(|alias| alias.value == Some(bucket))))
+    }
+
+    /// Frees a name, if it is still the bucket's.
+    pub(crate) async fn release_name(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
+        self.set_alias(name, Some(bucket), None).await.map(|_| ())
+    }
+
+    /// Gives a bucket a name that only `key` sees.
+    #[boxed]
+    pub async fn add_local_alias(&self, bucket: BucketId, key: &KeyId, name: &str) -> DomainResult<()> {
+        check_name(name)?;
+        self.bucket_row(bucket).await?;
+        let row = self.key_info(key).await?;
+        if row.local_aliases.get(name).and_then(|a| a.value).is_some_and(|b| b != bucket) {
+            return Err(DomainError::BucketAlreadyExists { name: name.to_owned() });
+        }
+        self.set_local_alias(key, name, Some(bucket)).await
+    }
+
+    /// Removes a name that only `key` sees.
+    #[boxed]
+    pub async fn remove_local_alias(&self, bucket: BucketId, key: &KeyId, name: &str) -> DomainResult<()> {
+        let row = self.key_info(key).await?;
+        if row.local_aliases.get(name).and_then(|a| a.value) != Some(bucket) {
+            return Err(no_such_bucket(name));
+        }
+        self.set_local_alias(key, name, None).await
+    }
+
+    async fn set_local_alias(&self, key: &KeyId, name: &str, target: Option<BucketId>) -> DomainResult<()> {
+        self.change_key(key, |row| {
+            self.overwrite(row.local_aliases.entry(name.to_owned()).or_default(), target);
+        })
+        .await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_name;
+
+    #[test]
+    fn bucket_names_follow_the_rules_of_s3() {
+        for good in ["abc", "my-bucket", "a.b.c", "1-2", "photos.example.org"] {
+            assert!(check_name(good).is_ok(), "{good}");
+        }
+        let long = "a".repeat(64);
+        for invalid in
+            ["ab", &long, "Abc", "a_b", "-ab", "ab-", "a..b", "a.-b", "10.0.0.1", "xn--abc", "x-s3alias"]
+        {
+            assert!(check_name(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Executes the entries of one DeleteObjects request that name the same key.
+//!
+//! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
+//! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
+
+use super::row::{check_key, shard_of};
+use super::types::{Deleted, Deletion, VersionName};
+use super::version::{created_at, is_named};
+use super::versioned_write::{lock_row, new_version_row, unchanged_row};
+use super::{Objects, change};
+use crate::control::types::Bucket;
+use crate::error::{DomainError, DomainResult};
+use crate::rows::all;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
+use std::iter;
+
+/// The maximum number of versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
+const VERSIONS_PER_WRITE: usize = 32;
+
+/// A deletion and its position in the request.
+pub(super) type Entry<'a> = (usize, &'a Deletion);
+
+/// Deletes several noncurrent versions in one attempt.
+struct RemoveNoncurrent<'a> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    names: &'a [VersionName],
+    /// The former rows of the versions that the attempt deletes, once it is sent.
+    sent: Option<Vec<ObjectRow>>,
+}
+
+impl Plan for RemoveNoncurrent<'_> {
+    type Abort = DomainResult<()>;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Self::Abort>> {
+        let Self { objects, bucket, key, names, .. } = *self;
+        let versions = match objects.removable(bucket, key, names, write).await {
+            Ok(versions) => versions,
+            Err(error) => return Ok(Step::Abort(Err(error))),
+        };
+        // Never make a second attempt. After a concurrent write, fewer versions may qualify, and only an abort withdraws the
+        // tombstones that the first attempt left on some nodes.
+        if versions.is_empty() || self.sent.is_some() {
+            return Ok(Step::Abort(Ok(())));
+        }
+        let deleted = versions
+            .iter()
+            .map(|row| new_version_row(bucket, key, row.slot, write.stamp(), ObjectState::Tombstone));
+        let rows: Vec<_> = iter::once(unchanged_row(bucket, key, write)).chain(deleted).collect();
+        let names = versions.iter().filter_map(ObjectRow::live).map(|version| VersionName::of(version.id));
+        let changes = names.map(|name| change::deleted(key, Some(name))).collect();
+        self.sent = Some(versions);
+        Ok(Step::commit_changes(&rows, changes))
+    }
+}
+
+impl Objects {
+    /// Runs the deletions of one key. Returns the result of each with its position.
+    pub(super) async fn remove_key_entries(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        mut entries: Vec<Entry<'_>>,
+    ) -> Vec<(usize, DomainResult<Deleted>)> {
+        // An entry without a version acts on whatever is current, so the order of the request matters.
+        let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
+        if may_reorder {
+            // Delete the oldest versions first, so that no version is promoted to current just before it is deleted.
+            entries.sort_by_key(|(_, entry)| match entry.version {
+                Some(VersionName::Id(id)) => Some(id),
+                _ => None,
+            });
+        }
+        let mut results = Vec::with_capacity(entries.len());
+        for chunk in entries.chunks(VERSIONS_PER_WRITE) {
+            let unconditional = chunk.iter().filter(|(_, entry)| may_reorder && entry.condition.is_none());
+            let mut names: Vec<VersionName> = unconditional.filter_map(|(_, entry)| entry.version).collect();
+            // Leave the `null` version out of the batch, because it may have no row of its own.
+            names.retain(|name| *name != VersionName::Null);
+            names.dedup();
+            let removed = self.remove_noncurrent(bucket, key, &names).await;
+            for (position, entry) in chunk {
+                let name = entry.version.filter(|name| entry.condition.is_none() && names.contains(name));
+                let done = match (name, &removed) {
+                    (None, _) | (_, Err(DomainError::Contention)) => None,
+                    // The batched write may have taken effect, so a failed retry is reported as an unknown outcome.
+                    (Some(_), Err(DomainError::AmbiguousConflict)) => Some(
+                        Box::pin(self.remove(bucket, (*entry).clone()))
+                            .await
+                            .or(Err(DomainError::AmbiguousConflict)),
+                    ),
+                    (Some(_), Err(error)) => Some(Err(error.clone())),
+                    (Some(name), Ok(rows)) => {
+                        let mut versions = rows.iter().filter_map(ObjectRow::live);
+                        let version = versions.find(|version| is_named(version, name));
+                        version.map(|version| Ok(Deleted { marker: version.is_marker().then_some(name) }))
+                    }
+                };
+                let result = match done {
+                    Some(result) => result,
+                    None => self.remove(bucket, (*entry).clone()).await,
+                };
+                results.push((*position, result));
+            }
+        }
+        results
+    }
+
+    /// Deletes, in one write, those of the named versions that are neither the latest nor protected. Returns their former rows;
+    /// the caller deletes the others one by one.
+    async fn remove_noncurrent(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        names: &[VersionName],
+    ) -> DomainResult<Vec<ObjectRow>> {
+        if names.len() < 2 {
+            return Ok(Vec::new());
+        }
+        check_key(key)?;
+        let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
+        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
+            Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
+            Outcome::Aborted(result) => result.map(|()| Vec::new()),
+        }
+    }
+
+    /// The rows of the named versions whose deletion leaves the current object as it is, and that no lock or snapshot can protect.
+    /// They are read after the prepare phase of `write`, so a lock that is set later causes a write conflict.
+    async fn removable(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        names: &[VersionName],
+        write: &mut ConditionalWrite,
+    ) -> DomainResult<Vec<ObjectRow>> {
+        let current = write.row();
+        let reads = names.iter().map(|name| self.read_version_row(bucket, key, *name, current));
+        let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
+        write.restore_on_abort(stored.clone());
+        if !self.control.read_snapshots(bucket.id()).await?.snapshots.is_empty() {
+            return Ok(Vec::new());
+        }
+        let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {
+            Some(created_at(object))
+        } else {
+            let newest = self.newest_remaining(bucket, key, write, None).await?;
+            newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).map(created_at)
+        };
+        let is_noncurrent =
+            |version: &ObjectVersion| latest.is_some_and(|latest| created_at(version) < latest);
+        stored.retain(|row| row.live().is_some_and(is_noncurrent) && lock_row(row).is_none());
+        Ok(stored)
+    }
+}

@@ -1,0 +1,158 @@
+//! GetObject and HeadObject.
+//!
+//! Both take one round trip. A GET starts to fetch the first block as soon as the first replica has returned the row,
+//! while it waits for the quorum, so the first byte arrives after one round trip for an object of any size.
+
+use super::Objects;
+use super::row::{check_key, read_object};
+use super::types::{ObjectHead, PartView};
+use crate::blocks::Blocks;
+use crate::blocks::read::{self, Fetch};
+use crate::control::types::Bucket;
+use crate::error::{DomainError, DomainResult};
+use crate::rows::decode;
+use crate::rows::dual_instant::DualInstant;
+use crate::rows::read::Consistency;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use hayloft_common::boxed;
+use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Reads a range of an object from outside this cluster.
+type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, DomainResult<Bytes>> + Send>;
+
+enum Source {
+    Stored { blocks: Arc<Blocks>, prefetched: Option<Fetch> },
+    External(ExternalReader),
+}
+
+/// An object opened for reading: its metadata, and access to any range of its bytes.
+pub struct OpenObject {
+    pub head: ObjectHead,
+    source: Source,
+}
+
+impl OpenObject {
+    pub(super) fn of(head: ObjectHead, blocks: Arc<Blocks>) -> Self {
+        Self { head, source: Source::Stored { blocks, prefetched: None } }
+    }
+
+    pub(crate) fn external(head: ObjectHead, reader: ExternalReader) -> Self {
+        Self { head, source: Source::External(reader) }
+    }
+
+    /// Streams the verified bytes of `range`, which is relative to the whole object and clamped to its size. The stream
+    /// ends with an error only if every replica of a block is missing, corrupt or unreachable, or if the object has a customer key and
+    /// [`ObjectHead::unlock`] was not called.
+    pub fn read(self, range: Range<u64>) -> BoxStream<'static, DomainResult<Bytes>> {
+        let range = range.start..range.end.min(self.head.version.size);
+        match (self.source, &self.head.version.detail) {
+            (Source::External(reader), _) => reader(range),
+            (Source::Stored { blocks, prefetched }, Some(detail)) => {
+                let version = self.head.version.blocks_id();
+                read::read(blocks, version, &detail.data, range, self.head.customer_key, prefetched)
+            }
+            (Source::Stored { .. }, None) => Box::pin(futures::stream::empty()),
+        }
+    }
+}
+
+/// The position of part `number` within an object.
+fn part_view(version: &ObjectVersion, number: u16) -> DomainResult<PartView> {
+    let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
+    if parts.is_empty() && number == 1 {
+        return Ok(PartView { number, count: 0, offset: 0, size: version.size });
+    }
+    let mut offset = 0;
+    for part in parts {
+        if part.number == number {
+            return Ok(PartView { number, count: parts.len() as u16, offset, size: part.size });
+        }
+        offset += part.size;
+    }
+    Err(DomainError::NoSuchPart { number })
+}
+
+impl Objects {
+    pub(super) fn head_of(
+        &self,
+        row: Option<ObjectRow>,
+        key: &str,
+        part: Option<u16>,
+    ) -> DomainResult<ObjectHead> {
+        let missing = || DomainError::NoSuchKey { key: key.to_owned() };
+        let row = row.ok_or_else(missing)?;
+        let ObjectState::Live(version) = row.state else { return Err(missing()) };
+        let part = part.map(|number| part_view(&version, number)).transpose()?;
+        let is_encrypted = self.encryption_of_stored(&version).is_encrypted;
+        Ok(ObjectHead { version: *version, stamp: row.stamp, part, is_encrypted, customer_key: None })
+    }
+
+    /// As [`Objects::open_at`], for a caller that will read from the beginning to the end.
+    #[boxed]
+    pub async fn open(&self, bucket: &Bucket, key: &str, part: Option<u16>) -> DomainResult<OpenObject> {
+        self.open_at(bucket, key, part, Some(0..u64::MAX)).await
+    }
+
+    /// Opens an object for GET. It reads the row from a quorum, and uses the first reply to prefetch the first block of
+    /// `requested`. That range is relative to the part if one is requested, and may extend past the end. If it is `None`,
+    /// nothing is prefetched.
+    #[boxed]
+    pub async fn open_at(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        part: Option<u16>,
+        requested: Option<Range<u64>>,
+    ) -> DomainResult<OpenObject> {
+        check_key(key)?;
+        let read_at = DualInstant::now(&self.rows.env);
+        let mut pending = self.rows.store.read_row_early(read_object(bucket, key));
+        let first = pending.first().await?;
+        let first_row: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
+        let prefetched =
+            requested.clone().and_then(|requested| self.prefetch(first_row.as_ref()?, part, requested));
+        let replies = pending.quorum().await?;
+        let consistency = Consistency::of(&bucket.row);
+        let row = if self.rows.is_too_old_for_write_back(consistency, read_at) {
+            // Too much time has passed to write these replies back, so read again.
+            Box::pin(self.row(consistency, bucket, key)).await?
+        } else if first_row.is_some()
+            && replies.from_write_quorum
+            && replies.all.iter().all(|row| *row == first)
+        {
+            // A write quorum has exactly this row, so it needs no merge and no repair.
+            first_row
+        } else {
+            Box::pin(self.rows.merge_and_repair(consistency, read_at, &replies)).await?
+        };
+        let head = self.head_of(row, key, part)?;
+        // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the
+        // expected one.
+        Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
+    }
+
+    fn prefetch(&self, row: &ObjectRow, part: Option<u16>, requested: Range<u64>) -> Option<Fetch> {
+        let version = row.live()?;
+        let bounds = match part {
+            Some(number) => {
+                part_view(version, number).map(|part| part.offset..part.offset + part.size).ok()?
+            }
+            None => 0..version.size,
+        };
+        let range = bounds.start.checked_add(requested.start)?
+            ..bounds.start.saturating_add(requested.end).min(bounds.end);
+        let piece = read::first_piece(&version.detail.as_ref()?.data, range)?;
+        let claim = self.blocks.memory.downloads.try_claim(piece.memory())?;
+        Some(Fetch::start(&self.blocks, piece, claim))
+    }
+
+    /// Reads an object's metadata without fetching any blocks.
+    #[boxed]
+    pub async fn head(&self, bucket: &Bucket, key: &str, part: Option<u16>) -> DomainResult<ObjectHead> {
+        check_key(key)?;
+        self.head_of(self.row(Consistency::of(&bucket.row), bucket, key).await?, key, part)
+    }
+}

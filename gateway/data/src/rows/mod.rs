@@ -1,0 +1,68 @@
+//! Quorum reads and writes of typed rows.
+//!
+//! Every write carries a *stamp* from a hybrid logical clock, and the row with the higher stamp wins. A *plain* write
+//! sends its rows to a write quorum in one round trip (`write`). A *conditional* write replaces exactly the row that it
+//! has read, in two (`conditional`). Reads merge the replies of a read quorum (`read`) and repair the nodes that lag
+//! (`repair`).
+
+pub(crate) mod compare_and_set;
+pub(crate) mod conditional;
+pub mod dual_instant;
+pub(crate) mod omitted;
+pub mod precondition;
+mod range;
+pub mod read;
+mod repair;
+mod row_locks;
+mod write;
+
+use crate::error::{DomainError, DomainResult};
+use crate::feed::Feed;
+use crate::limits::{FAN_OUT, MAX_REPAIRS};
+use crate::store::Store;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use hayloft_common::codec;
+use hayloft_common::env::Env;
+use hayloft_common::limits::MAX_INDEX_SHARDS;
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::schema::Row;
+use hayloft_common::stamp::HybridClock;
+use row_locks::RowLocks;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Access to the rows of all tables. A gateway has one instance.
+pub(crate) struct Rows {
+    pub(crate) env: Env,
+    pub(crate) store: Arc<dyn Store>,
+    /// Issues the stamps that order writes.
+    pub(crate) clock: HybridClock,
+    pub(crate) feed: Arc<Feed>,
+    repairs: Arc<Semaphore>,
+    row_locks: Arc<RowLocks>,
+    planted: PlantedBugs,
+}
+
+impl Rows {
+    pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
+        let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
+        let feed = Arc::new(Feed::new(env.clone(), store.clone(), planted));
+        Self { env, store, clock, feed, repairs, row_locks: Arc::default(), planted }
+    }
+}
+
+pub fn decode<R: Row>(bytes: &[u8]) -> DomainResult<R> {
+    codec::decode(bytes).map_err(|e| DomainError::Damaged { detail: e.to_string() })
+}
+
+/// Awaits all `calls`, at most [`FAN_OUT`] at a time. Returns the results in order, or the first error.
+///
+/// It takes a vector because the compiler cannot prove that a stream of borrowing futures is `Send`.
+pub async fn all<T, E, F: Future<Output = Result<T, E>>>(calls: Vec<F>) -> Result<Vec<T>, E> {
+    stream::iter(calls).buffered(FAN_OUT).try_collect().await
+}
+
+/// As [`all`], for one call to each index shard of a bucket. They all run at once, so they take one round trip.
+pub(crate) async fn all_shards<T, E, F: Future<Output = Result<T, E>>>(calls: Vec<F>) -> Result<Vec<T>, E> {
+    stream::iter(calls).buffered(usize::from(MAX_INDEX_SHARDS)).try_collect().await
+}

@@ -1,0 +1,107 @@
+//! Quorum reads of a range of rows, at the consistency levels of [`super::read`].
+
+use super::dual_instant::DualInstant;
+use super::omitted::{MergedRange, ReadSize};
+use super::read::{Consistency, MergedRow};
+use super::{Rows, decode};
+use crate::error::DomainResult;
+use crate::store::{Replies, row_bytes};
+use hayloft_common::schema::{Row, TableId, placement_hash_of, sort_key};
+use hayloft_proto::message::table::{ReadRange, ReadRangeReply};
+use std::collections::BTreeMap;
+
+impl Rows {
+    /// Reads about `limit` rows of a range, tombstones included. Also returns the sort key to continue from, if there
+    /// are more. Rows of objects come without their details.
+    pub(crate) async fn read_range<R: Row>(
+        &self,
+        consistency: Consistency,
+        partition_key: &[u8],
+        mut from: Vec<u8>,
+        to: Option<Vec<u8>>,
+        limit: usize,
+    ) -> DomainResult<(Vec<R>, Option<Vec<u8>>)> {
+        let mut rows: Vec<R> = Vec::new();
+        loop {
+            let size = ReadSize { limit: (limit - rows.len()).clamp(1, 1000), omit: 0 };
+            let page = self.read_page::<R>(consistency, partition_key, &from, to.as_deref(), size).await?;
+            rows.extend(page.rows.into_values().map(|merged| merged.row));
+            match page.next {
+                Some(next) if rows.len() < limit && next > from => from = next,
+                next => return Ok((rows, next)),
+            }
+        }
+    }
+
+    /// Reads one page of a range. If tombstones are omitted, an object with live versions still includes its own tombstone.
+    pub(crate) async fn read_page<R: Row>(
+        &self,
+        consistency: Consistency,
+        partition_key: &[u8],
+        from: &[u8],
+        to: Option<&[u8]>,
+        size: ReadSize,
+    ) -> DomainResult<MergedRange<R>> {
+        let request = || ReadRange {
+            table: R::TABLE,
+            partition_key: partition_key.to_vec(),
+            from: from.to_vec(),
+            to: to.map(|to| to.to_vec().into()),
+            limit: size.limit as u32,
+            omit: size.omit,
+        };
+        let mut read_at = DualInstant::now(&self.env);
+        let mut replies = self.store.read_range(request()).await?;
+        if self.is_too_old_for_write_back(consistency, read_at) {
+            read_at = DualInstant::now(&self.env);
+            replies = self.store.read_range(request()).await?;
+        }
+        let mut page = merge::<R>(&replies)?;
+        if size.omit > 0 && replies.all.iter().any(|reply| !reply.omitted.is_empty()) {
+            page.truncate_at_disagreement(consistency, from, &replies, |reply| &reply.omitted);
+            // If the page ends within an object's rows, start the next page at that object's first row, which a node may have omitted.
+            let object =
+                page.next.as_deref().filter(|_| R::TABLE == TableId::Object).and_then(sort_key::split);
+            if let Some(start) =
+                object.map(|(key, _)| sort_key::encode(&key)).filter(|start| &start[..] > from)
+            {
+                page.end_at(start);
+            }
+        }
+        if consistency == Consistency::Monotonic {
+            let is_unconfirmed = |merged: &&MergedRow<R>| {
+                !(replies.from_write_quorum && merged.is_identical_in_all(replies.all.len()))
+            };
+            if R::TABLE == TableId::Object {
+                // These rows lack their details and so cannot be written back. They are read again in full.
+                let unconfirmed =
+                    page.rows.iter().filter(|(_, merged)| is_unconfirmed(merged)).map(|(key, _)| key.clone());
+                let unconfirmed: Vec<Vec<u8>> = unconfirmed.collect();
+                for mut row in self.read_monotonic::<R>(partition_key, &unconfirmed).await? {
+                    row.detach();
+                    page.rows.entry(row.sort_key()).and_modify(|merged| merged.row = row);
+                }
+            } else {
+                let unconfirmed =
+                    page.rows.values().filter(is_unconfirmed).map(|merged| row_bytes(&merged.row)).collect();
+                self.write_back(read_at, placement_hash_of(partition_key), unconfirmed).await?;
+            }
+        }
+        Ok(page)
+    }
+}
+
+fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> DomainResult<MergedRange<R>> {
+    // The merge is complete only below the lowest key at which a reply stopped.
+    let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
+    let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();
+    for bytes in replies.all.iter().flat_map(|r| &r.rows) {
+        let row: R = decode(bytes)?;
+        let key = row.sort_key();
+        if next.as_ref().is_some_and(|n| key >= *n) {
+            continue;
+        }
+        MergedRow::merge_into(&mut rows, key, row, bytes);
+    }
+    Ok(MergedRange { rows, next, is_truncated: false })
+}

@@ -1,0 +1,186 @@
+//! A version is committed only while its block references cannot have been garbage collected. A slow, disconnected or paused upload renews them,
+//! restarts under a new id, or fails. It never leaves an object without its blocks.
+
+use futures::StreamExt as _;
+use hayloft_gateway_data::{BodyChecks, Bucket, DomainError, Gateway, PutDone};
+use hayloft_gateway_testing::fixtures::stopping::{Stopping, Watch};
+use hayloft_gateway_testing::fixtures::*;
+use hayloft_gateway_testing::replicas::Replicas;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+struct World {
+    store: Arc<Replicas>,
+    stopping: Arc<Stopping>,
+    watch: Arc<Watch>,
+    gateway: Arc<Gateway>,
+    bucket: Arc<Bucket>,
+}
+
+fn world(seed: u64) -> World {
+    let (store, watch, bucket) = (Arc::new(Replicas::new(3, seed)), Watch::new(), bucket(1));
+    let stopping = Stopping::new(&store);
+    let gateway = Gateway::new(watch.env(), stopping.clone(), config());
+    World { store, stopping, watch, gateway, bucket }
+}
+
+impl World {
+    /// A put of `data` whose body pauses in the middle; `then` happens at the end of the pause.
+    async fn slow_put(
+        &self,
+        data: &[u8],
+        pause: Duration,
+        then: impl FnOnce() + Send + 'static,
+    ) -> Result<PutDone, DomainError> {
+        let (begin, end) = (body_of(&data[..2500], 500), body_of(&data[2500..], 500));
+        let pause = futures::stream::once(async move {
+            tokio::time::sleep(pause).await;
+            then();
+            Ok(bytes::Bytes::new())
+        });
+        let body = begin.chain(pause).chain(end).boxed();
+        self.gateway.objects.put(put_of(&self.bucket, "k", None), body).await
+    }
+
+    async fn check(&self, want: &[u8]) {
+        self.store.collect();
+        assert!(get(&self.gateway, &self.bucket, "k").await.unwrap() == want);
+        let head = self.gateway.objects.head(&self.bucket, "k", None).await.unwrap();
+        assert_eq!(self.store.referred(head.version.id).len(), want.len().div_ceil(1000));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_whose_references_are_old_gets_a_new_id() {
+    for (seed, (monotonic, wall)) in (0..).zip([(31 * MINUTE, Duration::ZERO), (Duration::ZERO, 31 * MINUTE)])
+    {
+        let world = world(seed);
+        let (data, watch) = (noise(900, seed), world.watch.clone());
+        world.stopping.after("put_block", move |store| {
+            watch.forward(monotonic, wall);
+            store.give_up_uncommitted();
+        });
+        put(&world.gateway, &world.bucket, "k", &data).await.unwrap();
+        assert!(world.store.calls()["refer_blocks"] > 0);
+        world.check(&data).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_whose_blocks_are_gone_is_not_committed() {
+    let world = world(1);
+    let old = noise(2000, 1);
+    put(&world.gateway, &world.bucket, "k", &old).await.unwrap();
+    let watch = world.watch.clone();
+    world.stopping.after("put_block", move |store| {
+        watch.forward(61 * MINUTE, 61 * MINUTE);
+        store.collect_all();
+    });
+    let result = put(&world.gateway, &world.bucket, "k", &noise(1000, 2)).await;
+    assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
+    world.check(&old).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn parts_and_completed_objects_with_old_references_get_new_ids() {
+    let world = world(2);
+    let target = begin_upload(&world.gateway, upload_of(&world.bucket, "k")).await;
+    let stop = |call| {
+        let watch = world.watch.clone();
+        world.stopping.after(call, move |store| {
+            watch.forward(Duration::ZERO, 31 * MINUTE);
+            store.give_up_uncommitted();
+        });
+    };
+    let data = noise(3000, 2);
+    stop("put_block");
+    let checks = BodyChecks { length: Some(3000), ..BodyChecks::default() };
+    let done = world.gateway.objects.put_part(target.clone(), 1, checks, body_of(&data, 700)).await.unwrap();
+    stop("refer_blocks");
+    world.gateway.objects.complete_upload(complete_of(target, &[done])).await.unwrap();
+    world.check(&data).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_that_failed_is_repeated_soon_and_only_those_that_went_through_count() {
+    let world = world(3);
+    let data = noise(3000, 3);
+    world.stopping.no_references.store(true, Ordering::SeqCst);
+    let stopping = world.stopping.clone();
+    world.watch.env().spawn("repair of references", async move {
+        tokio::time::sleep(14 * MINUTE).await;
+        stopping.no_references.store(false, Ordering::SeqCst);
+    });
+    // Many hours in all: with the first renewals failing the upload must have renewed in between.
+    world.slow_put(&data, 300 * MINUTE, || ()).await.unwrap();
+    world.check(&data).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_whose_references_cannot_be_renewed_for_long_fails() {
+    let world = world(4);
+    let old = noise(2000, 4);
+    put(&world.gateway, &world.bucket, "k", &old).await.unwrap();
+    world.stopping.no_references.store(true, Ordering::SeqCst);
+    let result = world.slow_put(&noise(3000, 5), 20 * MINUTE, || ()).await;
+    assert!(matches!(result, Err(DomainError::Unavailable { .. })), "{result:?}");
+    // A short renewal outage does not fail the upload.
+    let result = world.slow_put(&noise(3000, 5), 10 * MINUTE, || ()).await;
+    assert!(result.is_ok(), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_collected_during_its_upload_is_not_committed() {
+    for minutes in [1u32, 7, 40] {
+        let world = world(5);
+        let old = noise(2000, 4);
+        put(&world.gateway, &world.bucket, "k", &old).await.unwrap();
+        let (store, watch, data) = (world.store.clone(), world.watch.clone(), noise(3000, 6));
+        // The upload's next step is a renewal.
+        let result = world.slow_put(&data, minutes * MINUTE, move || {
+            store.give_up_uncommitted();
+            watch.forward(6 * MINUTE, 6 * MINUTE);
+        });
+        assert!(matches!(result.await, Err(DomainError::Unavailable { .. })));
+        world.check(&old).await;
+    }
+}
+
+#[tokio::test]
+async fn a_complete_that_got_no_answer_is_never_denied() {
+    let mut unknown = 0;
+    for seed in 0..100 {
+        let (store, gateway, bucket) = setup(seed, 1);
+        put(&gateway, &bucket, "k", b"before").await.unwrap();
+        let target = begin_upload(&gateway, upload_of(&bucket, "k")).await;
+        let data = noise(3000, seed);
+        let checks = BodyChecks::default();
+        let done = gateway.objects.put_part(target.clone(), 1, checks, body_of(&data, 700)).await.unwrap();
+        let request = complete_of(target, &[done]);
+        let complete = || gateway.objects.complete_upload(request.clone());
+        store.set_torn(255);
+        let first = complete().await;
+        store.set_torn(0);
+        if first.is_ok() {
+            continue;
+        }
+        for attempt in 0.. {
+            match complete().await {
+                Ok(_) => break,
+                Err(DomainError::Unavailable { .. }) if attempt < 100 => unknown += 1,
+                Err(error) => panic!("seed {seed}, attempt {attempt}: {error}"),
+            }
+            tokio::task::yield_now().await;
+        }
+        // An acknowledged write is on a write quorum, so any one replica may fail.
+        for replica in 0..3 {
+            store.set_dead(replica, true);
+            assert!(get(&gateway, &bucket, "k").await.unwrap() == data, "seed {seed}");
+            store.set_dead(replica, false);
+        }
+    }
+    assert!(unknown > 0, "the case under test never occurred");
+}

@@ -1,0 +1,91 @@
+//! The simulator: real gateways and storage nodes in one thread, on simulated time, network, clocks, randomness and disks, with faults drawn from a
+//! seed. The same seed gives the same run, byte for byte.
+//!
+//! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has crashed; contents are correct;
+//! listings match the set of objects; conditional and plain writes of one object are linearizable; versions exist until they are deleted; nodes
+//! restart after every crash; and once all faults are healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip
+//! and layouts (`lies`), secrecy, key changes and forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses
+//! (`shares`), and recovery points (`points`). Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
+//!
+//! Module layers, lowest first: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness
+//! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v` ← `workload transfers contend keep settle health encryption
+//! feed` ← `shares` ← `accidents points` ← `run` ← `meta scale` ← `command`.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
+
+mod accidents;
+mod admin;
+mod archive;
+#[cfg(test)]
+mod bridged;
+mod call;
+mod clients;
+mod command;
+mod commands;
+mod contend;
+mod content;
+mod coverage;
+mod encryption;
+mod faults;
+mod feed;
+mod forge;
+mod health;
+#[cfg(test)]
+mod idle;
+mod inspect;
+mod intercept;
+mod journal;
+mod k2v;
+mod keep;
+mod knobs;
+#[cfg(test)]
+mod late_calls;
+mod lies;
+mod liveness;
+mod log;
+#[cfg(test)]
+mod lost_writes;
+mod members;
+mod meta;
+mod net;
+mod operator;
+mod options;
+mod points;
+mod probe;
+#[cfg(test)]
+mod quiet;
+#[cfg(test)]
+mod recovery;
+#[cfg(test)]
+mod regressions;
+mod report;
+#[cfg(test)]
+mod round_trips;
+mod row_monitor;
+mod run;
+mod scale;
+mod scan;
+mod seams;
+mod secure;
+mod settle;
+mod shares;
+#[cfg(test)]
+mod single_block;
+#[cfg(test)]
+mod snapshots;
+#[cfg(test)]
+mod sparse;
+#[cfg(test)]
+mod staged;
+#[cfg(test)]
+mod thin_links;
+mod time_bounds;
+mod transfers;
+mod workload;
+mod world;
+
+pub use command::{MetaArgs, SimArgs, run, run_meta};
+pub use options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Workload};
+pub use report::Report;
+pub use run::simulate;
+pub use scale::{ScaleArgs, run_scale};

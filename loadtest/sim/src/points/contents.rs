@@ -1,0 +1,108 @@
+//! Verifies a recovery point on disk against its model, a snapshot of the node's database from when the point was taken. Every metadata entry must
+//! match, and every block copy or fragment must still be stored.
+
+use crate::clients::SimContext;
+use crate::net::HostId;
+use crate::world::World;
+use crate::{inspect, shares};
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use hayloft_storage::blocks::{Location, RetainedCopy};
+use hayloft_storage::disk::Disk;
+use hayloft_storage::meta::{KeyRange, Space, View};
+use hayloft_storage::recovery::{self, Catalog, OnDamage, State, StateView};
+use std::sync::Arc;
+
+pub(super) struct Point {
+    pub(super) host: HostId,
+    pub(super) id: u64,
+    /// The node's metadata when it took the point.
+    pub(super) model: Arc<dyn View>,
+}
+
+impl Point {
+    pub(super) fn name(&self, world: &World) -> String {
+        format!("the point {:016x} of {}", self.id, world.name(self.host))
+    }
+
+    /// Opens the point on each disk that holds it, skipping disks whose metadata mirror was damaged by a fault.
+    pub(super) fn intact_copies(&self, world: &World) -> anyhow::Result<Vec<StateView>> {
+        intact_states(world, self.host, |catalog| {
+            catalog.states.into_iter().find(|state| state.id == self.id)
+        })
+    }
+
+    pub(super) fn check(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        self.check_entries(ctx).and_then(|()| self.check_blocks(ctx)).with_context(|| self.name(&ctx.world))
+    }
+
+    fn check_entries(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        for copy in self.intact_copies(&ctx.world)? {
+            for space in Space::ALL {
+                let (found, expected) = (entries(&copy, space)?, entries(&*self.model, space)?);
+                ensure!(
+                    found == expected,
+                    "it differs from the database in {space:?}: {} entries for {}",
+                    found.len(),
+                    expected.len()
+                );
+            }
+            ctx.tally("points: metadata compared");
+        }
+        Ok(())
+    }
+
+    /// Checks that the node still stores every block of the point. A copy must be indexed or marked as retained, because compaction erases all other
+    /// copies.
+    fn check_blocks(&self, ctx: &SimContext) -> anyhow::Result<()> {
+        let (world, host) = (&ctx.world, self.host);
+        let Some(node) = world.node(host) else { return Ok(()) };
+        if world.losses(host).has_lost_blocks || world.needs_restart(host) {
+            return Ok(());
+        }
+        let engine = &*node.rows.engine;
+        for (block, expected_at) in inspect::index(&*self.model)? {
+            if shares::stored_share(world, host, engine, &block)?.covers(expected_at.share()) {
+                continue;
+            }
+            let mut retained = Vec::new();
+            engine.for_each(Space::Retained, &KeyRange::prefix(&block.0), &mut |key, value| {
+                retained.extend(RetainedCopy::decode(key, value).map(|copy| copy.location));
+            })?;
+            let has_share =
+                |at: &Location| shares::stored(world, host, &block, at).0.covers(expected_at.share());
+            ensure!(
+                retained.iter().any(has_share),
+                "it has lost block {block} at {expected_at:?}; retained are {retained:?}"
+            );
+            ctx.tally("points: retained blocks read");
+        }
+        Ok(())
+    }
+}
+
+/// Opens the newest state of the metadata mirror on each undamaged disk. A disk without a mirror yields an empty state.
+pub(super) fn newest_states(world: &World, host: HostId) -> anyhow::Result<Vec<StateView>> {
+    intact_states(world, host, |mut catalog| Some(catalog.states.pop().unwrap_or_default()))
+}
+
+fn intact_states(
+    world: &World,
+    host: HostId,
+    select: impl Fn(Catalog) -> Option<State>,
+) -> anyhow::Result<Vec<StateView>> {
+    let (damaged, mut views) = (world.losses(host).mirrors, Vec::new());
+    for disk in world.disks(host).iter().filter(|disk| !damaged.contains(&disk.name())) {
+        let disk: Arc<dyn Disk> = Arc::new(disk.salvage(recovery::DIRECTORY));
+        if let Some(state) = select(Catalog::load(&*disk)?.unwrap_or_default()) {
+            views.push(StateView::open(&[(disk, state)], OnDamage::Fail));
+        }
+    }
+    Ok(views)
+}
+
+fn entries(view: &dyn View, space: Space) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+    let mut entries = Vec::new();
+    view.for_each(space, &KeyRange::all(), &mut |key, value| entries.push((key.clone(), value.clone())))?;
+    Ok(entries)
+}

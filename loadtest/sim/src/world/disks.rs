@@ -1,0 +1,164 @@
+//! The data and metadata disks of the simulated storage nodes.
+
+use super::commits::Commit;
+use super::{Losses, Storage, World};
+use crate::knobs::Knobs;
+use crate::log::FAULT;
+use crate::net::HostId;
+use hayloft_storage::daemon::Running;
+use hayloft_storage::disk::Disk as _;
+use hayloft_storage::{disk, meta, recovery};
+use rand::RngExt as _;
+use std::sync::Arc;
+
+impl Storage {
+    pub(super) fn new(host: HostId, knobs: &Knobs) -> Self {
+        Self {
+            metadata: meta::memory::MemoryDisk::new(),
+            metadata_space: disk::MemoryDisk::new("metadata"),
+            disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
+            disks_created: knobs.disks,
+            restart: false,
+            is_corrupted: false,
+            losses: Losses::default(),
+            running: Arc::default(),
+            at_crash: None,
+        }
+    }
+}
+
+/// An empty disk. Every second disk uses preallocation, as a hard disk does, unless its segments would take too much memory.
+fn new_disk(number: usize, host: HostId, knobs: &Knobs) -> disk::MemoryDisk {
+    let disk = disk::MemoryDisk::new(format!("disk{number}"));
+    disk.set_preallocation((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
+    disk
+}
+
+impl World {
+    /// A data disk of a storage node.
+    pub(crate) fn disk(&self, host: HostId, disk: usize) -> disk::MemoryDisk {
+        self.state.lock().storage[host].disks[disk].clone()
+    }
+
+    pub(crate) fn disks(&self, host: HostId) -> Vec<disk::MemoryDisk> {
+        self.state.lock().storage[host].disks.clone()
+    }
+
+    pub(crate) fn losses(&self, host: HostId) -> Losses {
+        self.state.lock().storage[host].losses.clone()
+    }
+
+    pub(crate) fn record_damaged_mirror(&self, host: HostId, disk: usize) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.losses.mirrors.insert(storage.disks[disk].name());
+    }
+
+    pub(crate) fn record_lost_disk(&self, host: HostId, disk: usize) {
+        self.record_damaged_mirror(host, disk);
+        self.state.lock().storage[host].losses.has_lost_blocks = true;
+    }
+
+    /// Erases the metadata of a node that is down, and the metadata mirror (the backup on its data disks).
+    pub(crate) fn wipe_metadata_and_mirror(&self, host: HostId) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.metadata.wipe();
+        storage.disks.iter().for_each(|disk| disk.wipe_dir(recovery::DIRECTORY));
+        storage.losses.mirror_resets += 1;
+    }
+
+    /// Erases the metadata of a node that is down, and in half of the cases its mirror too.
+    pub(crate) fn lose_metadata(&self, host: HostId) {
+        if self.rng(&format!("mirror at {:?}", self.log.now())).random_bool(0.5) {
+            self.log.event(FAULT, format!("{} also loses its metadata mirror", self.name(host)));
+            self.wipe_metadata_and_mirror(host);
+        } else {
+            self.metadata(host).wipe();
+        }
+    }
+
+    /// The simulated disk of a storage node's metadata engine.
+    pub(crate) fn metadata(&self, host: HostId) -> meta::memory::MemoryDisk {
+        self.state.lock().storage[host].metadata.clone()
+    }
+
+    /// Replaces a data disk with an empty disk. The node must be down.
+    pub(crate) fn new_disk(&self, host: HostId, disk: usize) {
+        self.record_lost_disk(host, disk);
+        let mut state = self.state.lock();
+        let storage = &mut state.storage[host];
+        storage.disks[disk] = new_disk(storage.disks_created, host, &self.knobs);
+        storage.disks_created += 1;
+    }
+
+    /// Fills the metadata disk. With `is_detectable`, the node can detect the low free space; otherwise its writes fail without warning.
+    pub(crate) fn fill_metadata(&self, host: HostId, is_detectable: bool) {
+        let state = self.state.lock();
+        if is_detectable {
+            state.storage[host].metadata_space.set_capacity(1 << 20);
+        } else {
+            state.storage[host].metadata.set_full(true);
+        }
+    }
+
+    /// Restores the free space on all disks of a host.
+    pub(crate) fn restore_space(&self, host: HostId) {
+        let state = self.state.lock();
+        let Some(storage) = state.storage.get(host) else { return };
+        storage.disks.iter().chain([&storage.metadata_space]).for_each(|disk| disk.set_capacity(1 << 40));
+        storage.metadata.set_full(false);
+    }
+
+    /// Records that a node needs a restart to recover from a fault.
+    pub(crate) fn require_restart(&self, host: HostId) {
+        self.state.lock().storage[host].restart = true;
+    }
+
+    /// Records that a node's disks have been corrupted.
+    pub(crate) fn record_corruption(&self, host: HostId) {
+        let storage = &mut self.state.lock().storage[host];
+        (storage.is_corrupted, storage.losses.has_lost_blocks) = (true, true);
+    }
+
+    /// Whether a node may have undetected corrupt copies. Only a scrub checks blocks that are never read.
+    pub(crate) fn may_have_corrupt_blocks(&self, host: HostId) -> bool {
+        self.state.lock().storage[host].is_corrupted && !self.knobs.scrubs_in_time()
+    }
+
+    /// Whether a node needs a restart to bring a failed disk or metadata engine back online.
+    pub(crate) fn needs_restart(&self, host: HostId) -> bool {
+        let state = self.state.lock();
+        let storage = &state.storage[host];
+        let running = storage.running.lock();
+        let broken = |running: &Running| {
+            running.node.rows.engine.is_poisoned()
+                || running.node.blocks.store.disks().iter().filter(|disk| disk.writable).count()
+                    < storage.disks.len()
+        };
+        storage.restart || running.as_ref().is_some_and(broken)
+    }
+
+    /// Stops injecting failed syncs and torn metadata snapshots on a host.
+    pub(crate) fn heal_disks(&self, host: HostId) {
+        let state = self.state.lock();
+        state.hosts[host].roster.set_fault(None);
+        let Some(storage) = state.storage.get(host) else { return };
+        storage.disks.iter().for_each(|disk| disk.fail_syncs(0));
+        storage.metadata.tear_snapshots(false);
+    }
+
+    /// Calls `hook` for every commit of the nodes that start from now on.
+    pub(crate) fn on_commit(&self, hook: impl Fn(&Commit<'_>) + Send + Sync + 'static) {
+        self.state.lock().commit_hooks.push(Arc::new(hook));
+    }
+
+    /// Returns a snapshot of a node's metadata.
+    ///
+    /// For a crashed node, returns the state just before the crash, because the engine on disk may lack rows that the node will replay from its data
+    /// disks. That state is saved only in runs that use [`World::on_commit`].
+    pub(crate) fn metadata_view(&self, host: HostId) -> Option<Arc<dyn meta::View>> {
+        match self.node(host) {
+            Some(node) => Some(node.rows.engine.snapshot()),
+            None => self.state.lock().storage[host].at_crash.clone(),
+        }
+    }
+}

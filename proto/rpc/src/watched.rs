@@ -1,0 +1,3 @@
+//! The released name of [`hayloft_common::watch::Sender`].
+
+pub use hayloft_common::watch::Sender as Watched;
