@@ -37,7 +37,7 @@ make_venv() {
 
 python_tools() {
     make_venv
-    .venv/bin/pip install --quiet --disable-pip-version-check --no-compile -r "loadtest/acceptance/$1"
+    .venv/bin/pip install --quiet --disable-pip-version-check -r "loadtest/acceptance/$1"
 }
 
 # nginx and Caddy, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.

@@ -11,17 +11,26 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 pub mod access;
-pub mod blocks;
-pub mod control;
 pub(crate) mod error;
 pub(crate) mod events;
 pub mod feed;
-pub mod items;
 pub mod limits;
-pub mod objects;
-pub mod overlay;
-pub mod rows;
 pub mod store;
+
+// Public for the layers above. Other programs use the names exported below.
+#[doc(hidden)]
+pub mod blocks;
+#[doc(hidden)]
+pub mod control;
+#[doc(hidden)]
+pub mod items;
+#[doc(hidden)]
+pub mod objects;
+#[doc(hidden)]
+pub mod overlay;
+#[doc(hidden)]
+pub mod rows;
+#[doc(hidden)]
 pub mod trial;
 
 pub use blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
