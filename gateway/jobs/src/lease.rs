@@ -1,7 +1,7 @@
 //! Leases: how gateways divide background work among themselves. While a lease is live, other gateways leave the work to its holder.
 //! When the holder stops renewing it, it expires and they take over. There are two kinds:
 //!
-//! - A [`Lease`] is a JSON record in a bucket's settings row, with the time of its last renewal and the job's progress. It is
+//! - A `Lease` is a JSON record in a bucket's settings row, with the time of its last renewal and the job's progress. It is
 //!   last-writer-wins and compares the wall clocks of different machines.
 //! - A [`NodeLease`] is in the memory of one storage node, so it needs no quorum and no disk write.
 //!

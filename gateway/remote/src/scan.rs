@@ -60,7 +60,7 @@ impl<'a> Scan<'a> {
         Ok((pairs.collect(), page.next))
     }
 
-    /// As [`Scan::remote`], but only the keys that have no current object here.
+    /// As `Scan::remote`, but only the keys that have no current object here.
     #[boxed]
     pub async fn only_remote(&self, token: Option<String>) -> Result<Page<Vec<ObjectEntry>>, DomainError> {
         let (mut pairs, next) = self.remote(token).await?;

@@ -13,7 +13,7 @@
 //!
 //! A merged row may be written back only within [`REPAIR_MAX_AGE`] of the read. A gateway that was paused for longer
 //! could resurrect a row whose tombstone has been written and garbage collected in the meantime. Late read repairs are
-//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_too_old_for_write_back`]).
+//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once (`Rows::is_too_old_for_write_back`).
 
 use super::dual_instant::DualInstant;
 use super::{Rows, all, decode};
