@@ -4,11 +4,12 @@
 //! real ones and waits for the stop signal.
 
 use crate::blocks::{self, BlockConfig, DiskConfig};
+use crate::budget::reserve_of;
 use crate::commit;
 use crate::data_disks;
 use crate::disk::{Disk, RealDisk};
 use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation};
-use crate::limits::DEFAULT_DISK_RESERVE;
+use crate::limits::{DEFAULT_DISK_RESERVE, DEFAULT_SEGMENT_SIZE};
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
@@ -380,15 +381,14 @@ pub(crate) fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
     config.data_dir.iter().map(disk).collect()
 }
 
-/// The space reserved on each data disk: the default, capped at 2% of the smallest disk.
-fn disk_reserve(dirs: &[DataDir]) -> u64 {
+/// The reserves that suit the sizes of the data disks.
+fn disk_reserves(dirs: &[DataDir]) -> Vec<u64> {
     // A directory that is not there yet will be made on the file system of its nearest ancestor.
     let total = |dir: &DataDir| {
         let space = dir.path.ancestors().find_map(|path| RealDisk::new(path).space().ok());
         space.map(|space| space.total)
     };
-    let smallest = dirs.iter().filter_map(total).min().unwrap_or(u64::MAX);
-    DEFAULT_DISK_RESERVE.min(smallest / 50)
+    dirs.iter().filter_map(total).map(reserve_of).collect()
 }
 
 pub(crate) fn open_engine(
@@ -473,9 +473,16 @@ pub(crate) fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn En
 }
 
 pub(crate) fn block_config(config: &StorageConfig) -> BlockConfig {
+    let reserves = disk_reserves(&config.data_dir);
     BlockConfig {
         data_fsync: config.data_fsync,
-        disk_reserve: disk_reserve(&config.data_dir),
+        disk_reserve: reserves.iter().copied().min().unwrap_or(DEFAULT_DISK_RESERVE),
+        // On a full disk, compaction must be able to copy a segment within its part of the reserve. The largest disk decides, because it
+        // would have too many small segments.
+        segment_size: reserves
+            .iter()
+            .max()
+            .map_or(DEFAULT_SEGMENT_SIZE, |reserve| DEFAULT_SEGMENT_SIZE.min(reserve / 4)),
         ..BlockConfig::default()
     }
 }

@@ -7,6 +7,7 @@
 pub mod adoption;
 pub mod arrivals;
 pub mod blocks;
+mod budget;
 pub mod command;
 pub mod commit;
 pub mod daemon;

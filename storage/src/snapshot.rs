@@ -11,11 +11,11 @@
 //! In a replicated cluster, a snapshot is the *last* resort: a node that lost its metadata refills an empty database from the other replicas, which
 //! are up to date (`deploy/docs/disaster-recovery.md`).
 
+use crate::budget::reserve_of;
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::format::{INDEX_KEY, UNTRUSTED_KEY};
 use crate::meta::{self, Batch, Engine, MetaError, Space};
-use crate::space;
 use hayloft_common::env::Env;
 use hayloft_proto_rpc::message::operate::SnapshotTaken;
 use std::path::{Path, PathBuf};
@@ -123,7 +123,7 @@ impl Snapshots {
         let space =
             RealDisk::new(&self.dir).space().map_err(io("cannot read the free space of", &self.dir))?;
         let needed = engine.stats().bytes();
-        let available = space.available.saturating_sub(2 * space::reserve(space.total));
+        let available = space.available.saturating_sub(reserve_of(space.total));
         if needed <= available {
             return Ok(());
         }

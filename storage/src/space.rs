@@ -1,30 +1,34 @@
-//! Free space: what a data disk reports, and the reserve that keeps the metadata file system from filling up.
+//! Free space: what a data disk reports, and the space budget of the metadata's file system.
 //!
-//! The engine stops accepting writes after a failed journal write, because it cannot know what reached the disk. It also needs free space for
-//! compaction. Below a reserve, writes therefore fail with `NoSpace` until space is freed. Reads continue.
-//!
-//! The machine's owner (its *host*) can also set a space limit. That limit refuses only rows that add data, so that deletions can bring a node back
-//! below it.
+//! The engine stops accepting writes after a failed journal write, because it cannot know what reached the disk. Writes are therefore refused with
+//! `NoSpace` before the file system is full. Reads continue.
 
-use crate::blocks::{BlockError, DiskStats, SpaceLimit};
-use crate::disk::Disk;
-use crate::tables::with_row;
-use hayloft_common::codec;
+use crate::blocks::DiskStats;
+use crate::budget::{Budget, Priority, ROW_COPIES, reserve_of};
+use crate::disk::{Disk, Space};
 use hayloft_common::env::Env;
-use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
-use hayloft_proto_rpc::message::table::RowBytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// Smallest and largest reserve, in bytes; in between it is a hundredth of the file system.
-const RESERVE: (u64, u64) = (4 << 20, 512 << 20);
 
 /// The last measured free space of the metadata file system.
 pub struct MetadataSpace {
     disk: Option<Arc<dyn Disk>>,
-    /// Available and total bytes.
-    last_measured: Mutex<Option<(u64, u64)>>,
+    last_measured: Mutex<Option<Measurement>>,
+}
+
+struct Measurement {
+    space: Space,
+    file_system: Option<u64>,
+    budget: Budget,
+    /// The estimated space of the rows that were admitted since.
+    claimed: u64,
+}
+
+impl Measurement {
+    fn allowance(&self, priority: Priority) -> u64 {
+        self.budget.allowance(priority, self.space.available.saturating_sub(self.claimed))
+    }
 }
 
 impl MetadataSpace {
@@ -35,67 +39,81 @@ impl MetadataSpace {
 
     /// Queries the free space again.
     pub async fn refresh(&self, env: &Env) {
+        self.measure(env, 0).await;
+    }
+
+    /// As [`Self::refresh`], and keeps space for the engine's `unflushed` bytes.
+    pub(crate) async fn measure(&self, env: &Env, unflushed: u64) {
         let Some(disk) = self.disk.clone() else { return };
-        match env.run_blocking(move || disk.space()).await {
-            Ok(Ok(space)) => *self.last_measured.lock() = Some((space.available, space.total)),
-            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
+        match env.run_blocking(move || (disk.space(), disk.file_system().ok().flatten())).await {
+            Ok((Ok(space), file_system)) => {
+                let budget = Budget::new(reserve_of(space.total));
+                budget.set_unflushed(unflushed);
+                *self.last_measured.lock() = Some(Measurement { space, file_system, budget, claimed: 0 });
+            }
+            Ok((Err(error), _)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
             Err(_) => {}
         }
     }
 
+    /// Whether so many rows were admitted that the periodic measurement may come too late. Blocks and other programs use the same space.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.last_measured
+            .lock()
+            .as_ref()
+            .is_some_and(|last| last.claimed > last.budget.floor(Priority::Deletion))
+    }
+
+    pub(crate) fn file_system(&self) -> Option<u64> {
+        self.last_measured.lock().as_ref()?.file_system
+    }
+
     /// Available and total bytes, if known.
     pub fn available_and_total(&self) -> Option<(u64, u64)> {
-        *self.last_measured.lock()
+        self.last_measured.lock().as_ref().map(|last| (last.space.available, last.space.total))
     }
 
-    /// Whether this many bytes can be written without free space falling below the reserve.
+    /// The bytes that new data may still use, and the total, if known.
+    pub(crate) fn usable_and_total(&self) -> Option<(u64, u64)> {
+        self.last_measured.lock().as_ref().map(|last| (last.allowance(Priority::NewData), last.space.total))
+    }
+
+    pub(crate) fn allows(&self, priority: Priority, bytes: u64) -> bool {
+        self.last_measured.lock().as_ref().is_none_or(|last| last.allowance(priority) > bytes)
+    }
+
+    /// Whether a compaction may write this many bytes.
     pub fn has_free_space(&self, bytes: u64) -> bool {
-        self.available_and_total().is_none_or(|(available, total)| available >= reserve(total) + bytes)
+        self.allows(Priority::Compaction, bytes)
     }
 
-    /// Refuses a write while free space is below the reserve.
+    /// Fails if the file system is too full even for deletions.
     pub fn check(&self) -> Result<(), RpcError> {
-        match self.available_and_total() {
-            Some((available, total)) if available < reserve(total) => {
-                let text =
-                    format!("metadata_dir has only {available} of {total} bytes free; free some space");
-                Err(RpcError::remote(RemoteCode::NoSpace, text))
-            }
-            _ => Ok(()),
+        self.claim(Priority::Deletion, 0)
+    }
+
+    /// Counts rows of this size, or refuses them.
+    pub(crate) fn claim(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
+        let Some(last) = &mut *self.last_measured.lock() else { return Ok(()) };
+        if last.allowance(priority) > bytes {
+            last.claimed += bytes * ROW_COPIES;
+            return Ok(());
         }
+        let text = if priority == Priority::Deletion {
+            "no space: the disk of metadata_dir is too full even for deletions; move other files off it, or enlarge it"
+        } else {
+            METADATA_DISK_FULL
+        };
+        Err(RpcError::remote(RemoteCode::NoSpace, text))
     }
 }
 
-/// Counts rows against the host's limit, and refuses them if they would add data beyond it.
-pub(crate) fn admit_rows(limit: &SpaceLimit, rows: &[RowBytes]) -> Result<(), BlockError> {
-    let fits = limit.claim_rows(rows.iter().map(|row| row.bytes.len() as u64).sum());
-    if fits || !rows.iter().any(adds_data) { Ok(()) } else { Err(BlockError::NoSpace) }
-}
+pub(crate) const METADATA_DISK_FULL: &str =
+    "no space: the disk of metadata_dir is full; delete data, or see `hayloft status`";
 
-/// Whether a row adds user data. Deletions do not, nor do the block references and events that a deletion may write, nor control records such as
-/// keys and bucket settings.
-pub(crate) fn adds_data(row: &RowBytes) -> bool {
-    match row.table {
-        TableId::Object => codec::decode::<ObjectRow>(&row.bytes)
-            .is_ok_and(|row| row.live().is_some_and(|version| !version.is_marker())),
-        TableId::Upload | TableId::Part | TableId::K2vItem => {
-            with_row!(row.table, R => codec::decode::<R>(&row.bytes).is_ok_and(|row| row.is_live()))
-        }
-        TableId::Manifest
-        | TableId::BlockRef
-        | TableId::Key
-        | TableId::Bucket
-        | TableId::Alias
-        | TableId::AdminToken
-        | TableId::Floor
-        | TableId::Settings
-        | TableId::Feed => false,
-    }
-}
-
-/// The bytes that must stay free on a metadata file system of `total` bytes.
+/// The bytes that only compaction and deletions may use on a file system of `total` bytes.
 pub fn reserve(total: u64) -> u64 {
-    (total / 100).clamp(RESERVE.0, RESERVE.1)
+    Priority::Maintenance.floor(reserve_of(total))
 }
 
 /// Bytes that can still be written to a data disk: none if it takes no writes.
@@ -135,13 +153,16 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_refused_only_below_the_reserve() {
-        let space = MetadataSpace::new(None);
-        assert!(space.check().is_ok());
-        *space.last_measured.lock() = Some((1 << 20, 48 << 20));
-        let error = space.check().unwrap_err();
+    fn a_burst_of_new_data_leaves_space_for_deletions() {
+        let metadata = MetadataSpace::new(None);
+        assert!(metadata.check().is_ok());
+        let (space, budget) = (Space { available: 20 << 20, total: 48 << 20 }, Budget::new(8 << 20));
+        *metadata.last_measured.lock() = Some(Measurement { space, file_system: None, budget, claimed: 0 });
+        let admitted = |priority| (0..100).filter(|_| metadata.claim(priority, 1 << 18).is_ok()).count();
+        assert_eq!(admitted(Priority::NewData), 16);
+        assert!(metadata.is_outdated() && metadata.check().is_ok());
+        assert_eq!(admitted(Priority::Deletion), 9);
+        let error = metadata.claim(Priority::Deletion, 1 << 18).unwrap_err();
         assert!(matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. }));
-        *space.last_measured.lock() = Some((5 << 20, 48 << 20));
-        assert!(space.check().is_ok());
     }
 }

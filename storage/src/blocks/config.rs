@@ -42,7 +42,7 @@ pub enum Purpose {
     Store,
     /// A read on this node is expected soon, so the data stays in the page cache.
     Read,
-    /// The block is already on this disk and is being moved to reclaim space, so it may use the free space kept by `disk_reserve`.
+    /// The block is already on this disk and is being moved to reclaim space, so it may use a part of `disk_reserve`.
     Maintenance,
 }
 

@@ -78,7 +78,10 @@ impl fmt::Display for Health {
         match self {
             Self::Healthy => write!(f, "healthy"),
             Self::Full => {
-                write!(f, "full: free space is below the reserve, or the configured capacity is reached")
+                write!(
+                    f,
+                    "full: free space is below the reserve, or a quota or the configured capacity is reached"
+                )
             }
             Self::ReadOnly { reason } => match reason {
                 ReadOnlyReason::Configured => write!(f, "read-only: configured"),
@@ -127,13 +130,22 @@ pub struct Monitor {
     unexplained_errors: u32,
     is_hung: bool,
     is_missing: bool,
+    /// Whether a write has failed for lack of space. The disk then stays full, whatever free space it reports, until a trial write succeeds.
+    pub(super) needs_trial_write: bool,
 }
 
 impl Monitor {
     pub fn new(read_only: bool) -> Self {
         let health =
             if read_only { Health::ReadOnly { reason: ReadOnlyReason::Configured } } else { Health::Healthy };
-        Self { health, read_errors: 0, unexplained_errors: 0, is_hung: false, is_missing: false }
+        Self {
+            health,
+            read_errors: 0,
+            unexplained_errors: 0,
+            is_hung: false,
+            is_missing: false,
+            needs_trial_write: false,
+        }
     }
 
     pub fn health(&self) -> Health {
@@ -169,7 +181,9 @@ impl Monitor {
 
     fn next(&mut self, event: Event<'_>) -> Option<Health> {
         match event {
-            Event::Space { available, reserve } if available <= reserve => Some(Health::Full),
+            Event::Space { available, reserve } if available <= reserve || self.needs_trial_write => {
+                Some(Health::Full)
+            }
             Event::Space { .. } => Some(Health::Healthy),
             Event::ReadSucceeded => {
                 self.read_errors = 0;
@@ -186,7 +200,10 @@ impl Monitor {
                 })
             }
             Event::WriteFailed(error) => Some(match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Health::Full,
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                    self.needs_trial_write = true;
+                    Health::Full
+                }
                 io::ErrorKind::ReadOnlyFilesystem => {
                     Health::ReadOnly { reason: ReadOnlyReason::ReadOnlyFileSystem }
                 }
@@ -229,6 +246,8 @@ mod tests {
             "full"
         );
         assert!(monitor.health().accepts_deletions() && !monitor.health().accepts_writes());
+        assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
+        monitor.needs_trial_write = false;
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), Some(Health::Healthy));
         let changed = monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())).unwrap();
         assert_eq!(changed.label(), "read-only");

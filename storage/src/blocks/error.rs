@@ -53,6 +53,11 @@ impl BlockError {
         matches!(self, Self::Io { .. } | Self::Busy { .. } | Self::DiskFailed { .. } | Self::NoSpace)
     }
 
+    /// Whether a put failed because the disks are full or broken, rather than busy.
+    pub(crate) fn is_unwritable(&self) -> bool {
+        matches!(self, Self::Io { .. } | Self::DiskFailed { .. } | Self::NoSpace | Self::ReadOnly { .. })
+    }
+
     /// Whether this node's copy is of no use and should be fetched again from another node.
     pub fn is_lost_copy(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::Missing { .. } | Self::UnknownDisk { .. })

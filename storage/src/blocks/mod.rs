@@ -23,6 +23,7 @@ mod count;
 pub mod disk_health;
 mod error;
 pub mod format;
+mod free_space;
 mod index;
 mod marker;
 mod pack;
@@ -96,6 +97,7 @@ struct Inner {
     disks: RwLock<Disks>,
     /// See [`BlockStore::file_losses`].
     file_losses: AtomicU64,
+    has_refused: AtomicBool,
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
     counted: AtomicBool,
@@ -161,6 +163,7 @@ impl BlockStore {
             identity,
             disks,
             file_losses,
+            has_refused: AtomicBool::new(false),
             unreadable,
             counted,
             is_retaining: AtomicBool::new(false),
@@ -322,7 +325,7 @@ impl BlockStore {
             return Ok(());
         }
         self.blocking_with_permit(volume.writes.clone(), move || {
-            if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
+            if let Err(error) = volume.punch(&hash, &location) {
                 tracing::debug!(block = %hash, %error, "cannot free a block's space now; compaction will reclaim it");
             }
             volume.refresh();

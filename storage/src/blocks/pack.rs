@@ -390,19 +390,6 @@ impl RecordWriter<'_> {
     }
 }
 
-/// Frees a packed block's space by punching a hole, if the record at `location` is that block. Scans skip the hole as they skip
-/// preallocated zeros.
-pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
-    let DiskAddress::Packed { segment, offset } = location.place else { return Ok(()) };
-    let (file, file_offset) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
-    match RecordHeader::decode(&file.read_range(file_offset, HEADER)?, location.disk, location.place) {
-        Ok(header) if header.hash == *hash => {
-            file.punch_hole(file_offset..file_offset + record_size(header.len as usize))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Whether the file starts with the header of this segment.
 fn has_segment_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> io::Result<bool> {
     let mut bytes = [0; HEADER];

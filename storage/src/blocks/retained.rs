@@ -23,11 +23,6 @@ impl BlockStore {
         self.0.disks.read().volumes.values().map(|volume| volume.usage.lock().retained_bytes()).sum()
     }
 
-    /// The free space reserved on each disk, which new blocks may not use.
-    pub(crate) fn disk_reserve(&self) -> u64 {
-        self.0.config.disk_reserve
-    }
-
     /// A disk's directory, after checking that the disk is still mounted there. Blocks its thread.
     pub(crate) fn mounted_directory(&self, disk: DiskId) -> Result<Arc<dyn Disk>, BlockError> {
         let volume = self.volume_of(disk)?;

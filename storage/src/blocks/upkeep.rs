@@ -27,7 +27,7 @@ pub struct DiskUse {
     /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
     pub readable: bool,
-    /// Whether the disk is full, has used 90% of its configured capacity, or is on a machine that has used 90% of its space limit.
+    /// Whether the disk is full, has used 90% of its capacity, or is on a machine that has used 90% of its space limit.
     pub is_low_on_space: bool,
 }
 
@@ -37,9 +37,8 @@ impl BlockStore {
         let describe = |volume: &Arc<Volume>| {
             let health = volume.health();
             let (writable, readable) = (health.accepts_deletions(), health.accepts_reads());
-            let is_nearly_full = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
             let is_low_on_space = health == Health::Full
-                || volume.capacity.is_some_and(is_nearly_full)
+                || volume.available() <= volume.weight / 10
                 || self.space_limit().is_nearly_reached();
             DiskUse { disk: volume.id, weight: volume.weight, writable, readable, is_low_on_space }
         };
@@ -114,9 +113,12 @@ impl BlockStore {
         &self.0.config.space_limit
     }
 
-    /// The bytes of all block files, including deleted and retained blocks.
+    /// The space that block files take on the disks that have not failed, including deleted and retained blocks.
     pub fn file_bytes(&self) -> u64 {
-        self.0.disks.read().volumes.values().map(|volume| volume.usage.lock().file_bytes()).sum()
+        let disks = self.0.disks.read();
+        let working =
+            disks.volumes.values().filter(|volume| !matches!(volume.health(), Health::Failed { .. }));
+        working.map(|volume| volume.usage.lock().allocated_bytes()).sum()
     }
 
     /// The bytes of all blocks in the index.

@@ -50,6 +50,8 @@ impl AddAssign for LiveCounts {
 #[derive(Debug, Clone, Copy, Default)]
 struct Segment {
     file_bytes: u64,
+    /// The part of the file that takes no space.
+    hole_bytes: u64,
     live: LiveCounts,
 }
 
@@ -76,6 +78,13 @@ impl Usage {
         self.total.file_bytes = self.total.file_bytes - before + bytes;
     }
 
+    pub(super) fn set_hole_bytes(&mut self, segment: u32, bytes: u64) {
+        if let Some(segment) = self.segments.get_mut(&segment) {
+            self.total.hole_bytes =
+                self.total.hole_bytes - std::mem::replace(&mut segment.hole_bytes, bytes) + bytes;
+        }
+    }
+
     /// Length of a segment's file; `None` if there is no such segment.
     pub(super) fn file_bytes_of(&self, segment: u32) -> Option<u64> {
         self.segments.get(&segment).map(|usage| usage.file_bytes)
@@ -89,8 +98,9 @@ impl Usage {
     }
 
     pub(super) fn forget_segment(&mut self, segment: u32) {
-        if let Some(Segment { file_bytes, live }) = self.segments.remove(&segment) {
+        if let Some(Segment { file_bytes, hole_bytes, live }) = self.segments.remove(&segment) {
             self.total.file_bytes -= file_bytes;
+            self.total.hole_bytes -= hole_bytes;
             self.total.live += LiveCounts { blocks: -live.blocks, bytes: -live.bytes };
         }
     }
@@ -153,9 +163,11 @@ impl Usage {
         clamp_to_zero(self.plain.bytes - self.retained.bytes + self.total.live.bytes)
     }
 
-    /// Bytes the blocks take on the disk, dead ones included.
-    pub(super) fn file_bytes(&self) -> u64 {
-        clamp_to_zero(self.plain.bytes) + self.total.file_bytes
+    /// Bytes the blocks take on the disk, including dead ones that are still allocated.
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        // A file system that compresses data, or allocates it late, reports live bytes as holes too.
+        let dead = self.total.file_bytes.saturating_sub(clamp_to_zero(self.total.live.bytes));
+        clamp_to_zero(self.plain.bytes) + self.total.file_bytes - self.total.hole_bytes.min(dead)
     }
 
     pub(super) fn segments(&self) -> BTreeMap<u32, SegmentUsage> {
@@ -176,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn totals_equal_the_sum_of_the_segments(steps in prop::collection::vec((0..6, 0..3u32, 0..9000u32), 0..40)) {
+        fn totals_equal_the_sum_of_the_segments(steps in prop::collection::vec((0..7, 0..3u32, 0..9000u32), 0..40)) {
             let mut usage = Usage::default();
             for (operation, segment, len) in steps {
                 let place = DiskAddress::Packed { segment, offset: 0 };
@@ -187,10 +199,12 @@ mod tests {
                     2 => usage.remove(&location),
                     3 => usage.change_retained(&location, 1),
                     4 => usage.forget_segment(segment),
+                    5 => usage.set_hole_bytes(segment, len.into()),
                     _ => usage.reset_live(),
                 }
                 let segments = || usage.segments.values();
                 prop_assert_eq!(usage.total.file_bytes, segments().map(|s| s.file_bytes).sum::<u64>());
+                prop_assert_eq!(usage.total.hole_bytes, segments().map(|s| s.hole_bytes).sum::<u64>());
                 prop_assert_eq!(usage.total.live.blocks, segments().map(|s| s.live.blocks).sum::<i64>());
                 prop_assert_eq!(usage.total.live.bytes, segments().map(|s| s.live.bytes).sum::<i64>());
             }

@@ -4,14 +4,17 @@
 
 use super::disk_health::{Event, Health, Monitor};
 use super::error::BlockError;
-use super::format::{BLOCKS, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path};
+use super::format::{
+    BLOCKS, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, record_size, segment_path,
+};
 use super::index::{DiskAddress, DiskId, Location};
 use super::marker::{self, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
 use super::usage::Usage;
 use super::{BlockConfig, Purpose};
-use crate::disk::{Access, Disk, DiskFile, Space};
+use crate::budget::Budget;
+use crate::disk::{Access, Disk, DiskFile};
 use crate::limits::OPEN_SEGMENTS_PER_DISK;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
@@ -60,7 +63,12 @@ pub(super) struct Volume {
     /// Attempts to bring the disk back online since it went missing.
     pub(super) reopen_attempts: AtomicU32,
     pub(super) config: Arc<BlockConfig>,
-    monitor: Mutex<Monitor>,
+    pub(super) budget: Arc<Budget>,
+    /// The file system's free space when it was last queried. Unlimited if it reports none.
+    pub(super) free_bytes: AtomicU64,
+    /// The size of the last write that was attempted.
+    pub(super) last_write_bytes: AtomicUsize,
+    pub(super) monitor: Mutex<Monitor>,
     pub(super) usage: Mutex<Usage>,
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
@@ -106,9 +114,12 @@ impl Volume {
         }
         let mut usage = Usage::default();
         for segment in segments {
-            let len = disk.open(&segment_path(segment), Access::Read).and_then(|file| file.len());
-            match len {
-                Ok(len) => usage.set_file_bytes(segment, len),
+            let file = disk.open(&segment_path(segment), Access::Read);
+            match file.and_then(|file| Ok((file.len()?, file.hole_bytes()?))) {
+                Ok((len, holes)) => {
+                    usage.set_file_bytes(segment, len);
+                    usage.set_hole_bytes(segment, holes);
+                }
                 Err(error) => record_event(&name, &mut monitor, Event::ReadFailed(&error)),
             }
         }
@@ -125,6 +136,9 @@ impl Volume {
             is_checking: AtomicBool::new(false),
             missed_checks: AtomicU32::new(0),
             reopen_attempts: AtomicU32::new(0),
+            budget: Arc::new(Budget::new(config.disk_reserve)),
+            free_bytes: AtomicU64::new(u64::MAX),
+            last_write_bytes: AtomicUsize::new(0),
             monitor: Mutex::new(monitor),
             usage: Mutex::new(usage),
             segments: Mutex::new(LruCache::new(
@@ -223,27 +237,10 @@ impl Volume {
         record_event(&self.name, &mut self.monitor.lock(), event);
     }
 
-    /// Space left for blocks: the file system's free space above the reserve, limited by the configured capacity.
-    fn available(&self, space: Space) -> u64 {
-        let allowed = self.capacity.map(|capacity| capacity.saturating_sub(self.usage.lock().file_bytes()));
-        let free = space.available.saturating_sub(self.config.disk_reserve);
-        allowed.map_or(free, |allowed| allowed.min(free))
-    }
-
-    /// Queries the file system's free space. Returns it together with the space available for blocks.
-    pub(super) fn refresh(&self) -> Option<(Space, u64)> {
-        let space = self.disk.space().ok()?;
-        let available = self.available(space);
-        self.event(Event::Space { available, reserve: 0 });
-        Some((space, available))
-    }
-
-    /// Fails if the disk does not accept writes for this purpose.
-    fn ensure_writable(&self, purpose: Purpose) -> Result<(), BlockError> {
+    /// Fails if the disk is read-only or offline. One that is merely full does not invalidate a write.
+    pub(super) fn ensure_online(&self) -> Result<Health, BlockError> {
         match self.health() {
-            Health::Healthy => Ok(()),
-            Health::Full if purpose == Purpose::Maintenance => Ok(()),
-            Health::Full => Err(BlockError::NoSpace),
+            health @ (Health::Healthy | Health::Full) => Ok(health),
             other => Err(BlockError::DiskFailed { disk: self.name.clone(), reason: other.to_string() }),
         }
     }
@@ -273,13 +270,14 @@ impl Volume {
         payload: &Bytes,
     ) -> Result<Location, BlockError> {
         self.refresh();
-        self.ensure_writable(purpose)?;
+        self.admit(purpose, 0)?;
+        self.last_write_bytes.store(payload.len(), Ordering::Relaxed);
         let options = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
         let written = self.plain.write(&*self.disk, self.id, hash, payload, options);
         let location = written.map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteSucceeded);
         // If another writer's sync failed meanwhile, this write may not be durable either.
-        self.ensure_write_valid()?;
+        self.ensure_online()?;
         Ok(location)
     }
 
@@ -297,14 +295,18 @@ impl Volume {
 
     fn pack(&self, batch: Vec<Pending<Ticket>>) {
         self.refresh();
-        let mut allowed = Vec::with_capacity(batch.len());
+        let (mut allowed, mut bytes) = (Vec::with_capacity(batch.len()), 0);
         for pending in batch {
-            match self.ensure_writable(pending.ticket.purpose) {
-                Ok(()) => allowed.push(pending),
+            match self.admit(pending.ticket.purpose, bytes) {
+                Ok(()) => {
+                    bytes += pending.payload.len();
+                    allowed.push(pending);
+                }
                 Err(error) => pending.ticket.complete(Err(error)),
             }
         }
         if !allowed.is_empty() {
+            self.last_write_bytes.store(bytes, Ordering::Relaxed);
             self.append(allowed);
         }
     }
@@ -315,7 +317,7 @@ impl Volume {
             .lock()
             .append(&*self.disk, &batch, self.config.data_fsync)
             .map_err(|error| self.write_failed(&error));
-        let written = written.and_then(|packed| self.ensure_write_valid().map(|()| packed));
+        let written = written.and_then(|packed| self.ensure_online().map(|_| packed));
         match written {
             Ok(packed) => {
                 self.event(Event::WriteSucceeded);
@@ -330,11 +332,6 @@ impl Volume {
                 }
             }
         }
-    }
-
-    /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
-    fn ensure_write_valid(&self) -> Result<(), BlockError> {
-        self.ensure_writable(Purpose::Maintenance)
     }
 
     /// Reads and verifies a block's envelope (its stored encoding).
@@ -443,6 +440,20 @@ impl Volume {
         }
         self.refresh();
         Ok(true)
+    }
+
+    /// Frees a packed block's space by punching a hole, if the record at `location` is that block. Scans skip the hole as they skip
+    /// preallocated zeros.
+    pub(super) fn punch(&self, hash: &Hash, location: &Location) -> io::Result<()> {
+        let DiskAddress::Packed { segment, offset } = location.place else { return Ok(()) };
+        let (file, offset) = (self.disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
+        let header = RecordHeader::decode(&file.read_range(offset, HEADER)?, location.disk, location.place);
+        if let Some(header) = header.ok().filter(|header| header.hash == *hash) {
+            file.punch_hole(offset..offset + record_size(header.len as usize))?;
+            let holes = file.hole_bytes()?;
+            self.usage.lock().set_hole_bytes(segment, holes);
+        }
+        Ok(())
     }
 
     /// The segment that is appended to, if there is one.

@@ -78,6 +78,7 @@ impl BlockStore {
         }
         self.blocking(move || {
             volume.check_health();
+            volume.try_writing();
             volume.missed_checks.store(0, Ordering::Relaxed);
             volume.is_checking.store(false, Ordering::Relaxed);
             volume.event(Event::Responsive);

@@ -135,6 +135,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn is_hole(&self, _offset: u64) -> bool {
         false
     }
+    /// How much of the length takes no space on the disk.
+    fn hole_bytes(&self) -> io::Result<u64> {
+        Ok(0)
+    }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Whether the file is empty.

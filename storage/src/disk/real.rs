@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
@@ -367,6 +367,11 @@ impl DiskFile for RealFile {
     fn is_hole(&self, offset: u64) -> bool {
         let data = rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Data(offset));
         data.map_or_else(|error| error == rustix::io::Errno::NXIO, |data| data > offset)
+    }
+
+    fn hole_bytes(&self) -> io::Result<u64> {
+        let metadata = self.file.metadata()?;
+        Ok(metadata.len().saturating_sub(metadata.blocks() * 512))
     }
 
     fn len(&self) -> io::Result<u64> {

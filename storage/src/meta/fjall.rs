@@ -292,6 +292,10 @@ impl Engine for FjallEngine {
         Stats { spaces, journal_bytes: self.journal_bytes(), memtable_bytes: self.db.write_buffer_size() }
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        self.db.write_buffer_size()
+    }
+
     fn is_poisoned(&self) -> bool {
         self.poisoned.load(Ordering::Acquire)
     }

@@ -153,6 +153,11 @@ pub trait Engine: View + 'static {
     /// Rough sizes, for metrics and status pages.
     fn stats(&self) -> Stats;
 
+    /// The bytes that the engine will write to its tables later. Does no I/O.
+    fn unflushed_bytes(&self) -> u64 {
+        0
+    }
+
     /// Whether writes are disabled after an earlier failure.
     fn is_poisoned(&self) -> bool;
 }

@@ -5,6 +5,7 @@ use crate::commit::CommitError;
 use crate::meta::MetaError;
 use crate::tables::TablesError;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
+use std::io::ErrorKind;
 
 impl From<MetaError> for RpcError {
     fn from(error: MetaError) -> Self {
@@ -46,7 +47,10 @@ impl From<BlockError> for RpcError {
         let code = match error {
             BlockError::Refused { .. } | BlockError::TooLarge { .. } => RemoteCode::BadRequest,
             BlockError::Busy { .. } => return Self::Overloaded { what: error.to_string() },
-            BlockError::NoSpace => RemoteCode::NoSpace,
+            BlockError::NoSpace
+            | BlockError::Io { kind: ErrorKind::StorageFull | ErrorKind::QuotaExceeded, .. } => {
+                RemoteCode::NoSpace
+            }
             BlockError::ReadOnly { .. } => RemoteCode::ReadOnlyDisk,
             BlockError::Io { .. } | BlockError::DiskFailed { .. } => RemoteCode::Io,
             BlockError::Corrupt { .. } => RemoteCode::Corrupt,

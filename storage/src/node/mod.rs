@@ -2,6 +2,7 @@
 //!
 //! Background work is in `workers`, and request handlers are in `serve`.
 
+mod admission;
 mod blocks;
 mod control;
 mod errors;

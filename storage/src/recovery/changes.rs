@@ -135,6 +135,10 @@ impl Engine for RecordingEngine {
         self.inner.stats()
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        self.inner.unflushed_bytes()
+    }
+
     fn is_poisoned(&self) -> bool {
         self.inner.is_poisoned()
     }

@@ -10,6 +10,7 @@ use super::changes::{Changes, MAX_BYTES};
 use super::error::RecoveryError;
 use super::run::RunWriter;
 use super::view::{Merged, OpenRuns};
+use crate::budget::{Budget, Priority};
 use crate::disk::Disk;
 use crate::meta::{FullScan, KeyRange, Snapshot};
 use arc_swap::ArcSwap;
@@ -95,15 +96,14 @@ type Poll<'a> = dyn FnMut() -> Result<(), RecoveryError> + 'a;
 
 pub(super) struct DiskCopy {
     pub(super) disk: Arc<dyn Disk>,
-    /// The free space reserved on the disk, which new blocks may not use.
-    reserve: u64,
+    budget: Arc<Budget>,
     catalog: ArcSwap<Catalog>,
     /// Held while the catalog changes. The value is the run that a merge is writing, which no catalog lists yet.
     writing: Mutex<Option<u64>>,
 }
 
 impl DiskCopy {
-    pub(super) fn open(disk: Arc<dyn Disk>, reserve: u64) -> Result<Self, RecoveryError> {
+    pub(super) fn open(disk: Arc<dyn Disk>, budget: Arc<Budget>) -> Result<Self, RecoveryError> {
         let catalog = match Catalog::load(&*disk) {
             Err(RecoveryError::CorruptCatalog { disk }) => {
                 tracing::error!(
@@ -116,7 +116,7 @@ impl DiskCopy {
         };
         Ok(Self {
             disk,
-            reserve,
+            budget,
             catalog: ArcSwap::from_pointee(catalog.unwrap_or_default()),
             writing: Mutex::default(),
         })
@@ -205,10 +205,8 @@ impl DiskCopy {
         Ok(runs)
     }
 
-    /// The mirror may use half of the disk's reserve, so that deletions are still mirrored when the disk is full. The other half is left for
-    /// compaction.
     fn writer(&self, update: &Update) -> RunWriter<'_> {
-        RunWriter::new(&*self.disk, update.state.id, self.reserve / 2)
+        RunWriter::new(&*self.disk, update.state.id, self.budget.floor(Priority::Maintenance))
     }
 
     fn write_changes(
@@ -238,7 +236,7 @@ impl DiskCopy {
     ) -> Result<Option<RunInfo>, RecoveryError> {
         // Do not start a full copy that cannot fit. Each attempt would fill the disk, which would then refuse new blocks.
         let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
-        if runs.is_empty() && available < self.reserve / 2 + update.database_bytes {
+        if runs.is_empty() && available < self.budget.floor(Priority::Maintenance) + update.database_bytes {
             return Err(RecoveryError::NoSpace { disk: self.disk.name() });
         }
         let (mut old, mut writer) = (self.read(runs), self.writer(update));
@@ -280,14 +278,14 @@ impl DiskCopy {
         let mut merging = self.writing.lock();
         let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
         let Some((inputs, has_oldest)) =
-            self.catalog().next_merge(available.saturating_sub(self.reserve / 2))
+            self.catalog().next_merge(self.budget.allowance(Priority::Maintenance, available))
         else {
             return Ok(false);
         };
         *merging = Some(id);
         let mut entries = self.read(&inputs);
         drop(merging);
-        let mut writer = RunWriter::new(&*self.disk, id, self.reserve / 4);
+        let mut writer = RunWriter::new(&*self.disk, id, self.budget.floor(Priority::Compaction));
         while let Some((key, value)) = entries.next()? {
             if value.is_some() || !has_oldest {
                 writer.add(&key, value.as_deref())?;

@@ -79,7 +79,7 @@ impl DiskTask {
 
     fn load(self: &Arc<Self>) {
         self.spawn(|task| {
-            let copy = DiskCopy::open(task.store.mounted_directory(task.id)?, task.store.disk_reserve())?;
+            let copy = DiskCopy::open(task.store.mounted_directory(task.id)?, task.store.budget(task.id)?)?;
             task.progress.lock().copy = Some(Arc::new(copy));
             Ok(())
         });

@@ -205,7 +205,12 @@ impl Mirror {
     /// Releases points early. The caller must have verified an order signed by the recovery key.
     pub async fn release(self: &Arc<Self>, ids: &[u64]) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
-        self.inner.lock().schedule.release(ids);
+        {
+            let schedule = &mut self.inner.lock().schedule;
+            schedule.release(ids);
+            // Restart the interval. A full node's daily point is usually overdue, and would retain all that the owner deletes next.
+            schedule.last_daily = Some((self.node.env.wall_millis(), 0));
+        }
         self.write(&operation, StateKind::Newest).await.map(drop)
     }
 

@@ -50,7 +50,7 @@ impl Model {
         let disk = Arc::new(MemoryDisk::new("disk"));
         disk.create_dir("").unwrap();
         let engine = RecordingEngine::new(Arc::new(memory::MemoryDisk::new().open().unwrap()));
-        let copy = DiskCopy::open(disk.clone(), 0).unwrap().into();
+        let copy = DiskCopy::open(disk.clone(), Arc::default()).unwrap().into();
         Self { random: seed, engine, disk, copy, states: BTreeMap::new(), points: BTreeSet::new() }
     }
 
@@ -154,7 +154,7 @@ fn every_state_matches_its_snapshot_across_merges_releases_and_crashes() {
             let later_states = model.random_below(4);
             let written = model.write_under_load(backlog, is_point, later_states);
             model.disk.crash(model.random);
-            model.copy = DiskCopy::open(model.disk.clone(), 0).unwrap().into();
+            model.copy = DiskCopy::open(model.disk.clone(), Arc::default()).unwrap().into();
             model.check();
             if written.is_err() {
                 model.write(Backlog::Compare, false).unwrap();

@@ -11,6 +11,7 @@
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
+use crate::budget::Priority;
 use crate::commit::{FeedOfWrite, Job};
 use crate::meta::Batch;
 use crate::node::{index_entry, indexed_location};
@@ -135,8 +136,7 @@ impl Service {
 
     fn check_put(&self, put: &PutBlock) -> Result<(), RpcError> {
         self.node.control.check_placement(&placement_hash_of_block(&put.block))?;
-        check_reference(&put.reference, Some(put.block))?;
-        self.node.rows.metadata_space.check()
+        check_reference(&put.reference, Some(put.block)).map(drop)
     }
 
     /// Makes a block and its reference durable, together with the rows of `object` if the block is a whole object. Returns the outcomes of
@@ -152,9 +152,9 @@ impl Service {
         if fragment::index_of(&envelope).is_some() {
             return Err(RpcError::bad_request("a put must bring the whole block, not a fragment"));
         }
-        if let Some((write, _)) = &object {
-            self.check_space(&write.rows).await?;
-        }
+        let rows = object.iter().flat_map(|(write, _)| &write.rows).chain([&reference]);
+        let row_bytes = rows.map(|row| row.bytes.len() as u64).sum();
+        self.node.claim_space(Priority::NewData, row_bytes).await?;
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, existing) = self.lock_for_put(block).await?;
         let replaces_fragment = existing.is_some_and(|existing| existing.fragment.is_some());
@@ -186,7 +186,11 @@ impl Service {
                 let redo = RedoRecord { epoch, write, staged };
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
-                let location = written?;
+                let location = written.inspect_err(|error| {
+                    if error.is_unwritable() {
+                        self.node.blocks.store.record_refusal();
+                    }
+                })?;
                 put_guard.set_location(location);
                 replaced = existing.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);

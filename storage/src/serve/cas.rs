@@ -33,7 +33,7 @@ impl Service {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_key_conflicts(&message.rows, |_, _| true).await?;
-        self.check_space(&message.rows).await?;
+        self.node.admit_rows(&message.rows).await?;
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows::new(WriteMode::Merge, message.rows);
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;

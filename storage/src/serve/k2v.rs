@@ -5,11 +5,12 @@
 
 use super::collect::check_count;
 use super::{HandlerResult, Request, Service, check_at_most, reply};
-use crate::blocks::BlockError;
+use crate::budget::Priority;
 use crate::commit::Job;
 use crate::k2v::hub::{HubError, PollOutcome};
 use crate::node::Rows;
 use crate::tables::TablesError;
+use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::layout::Partition;
@@ -75,14 +76,16 @@ impl Service {
         for place in placements.iter().collect::<BTreeSet<_>>() {
             self.node.control.check_placement(place)?;
         }
-        self.node.rows.metadata_space.check()?;
-        let added_bytes = items
+        let bytes = items
             .iter()
-            .filter_map(|item| Some((item.sort_key.len() + item.value.as_ref()?.len()) as u64))
-            .sum();
-        if added_bytes > 0 && !self.node.blocks.store.space_limit().claim_rows(added_bytes) {
-            return Err(BlockError::NoSpace.into());
-        }
+            .map(|item| item.sort_key.len() + item.value.as_ref().map_or(0, Bytes::len))
+            .sum::<usize>();
+        let priority = if items.iter().any(|item| item.value.is_some()) {
+            Priority::NewData
+        } else {
+            Priority::Deletion
+        };
+        self.node.claim_space(priority, bytes as u64).await?;
         let outcome = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
         let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
         for ((index, place), inserted) in (0..).zip(placements).zip(outcome.inserted) {

@@ -117,6 +117,7 @@ impl Service {
             rtt_micros: pool.peer_stats(info.id).srtt.map(|rtt| rtt.as_micros() as u64),
             via: pool.bridge_to(info.id),
         });
+        let has_metadata_space = !matches!(status.metadata, (0, 1..));
         let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);
         reply(&NodeReport {
             hosting,
@@ -128,7 +129,7 @@ impl Service {
                 control.synced()
             },
             not_serving: control.not_serving(),
-            metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),
+            metadata_writable: !rows.engine.is_poisoned() && has_metadata_space,
             used_bytes,
             peers: peers.collect(),
             lost_blocks: self.background.block_work.lost().len() as u64,
@@ -164,7 +165,7 @@ impl Service {
     }
 
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {
-        let metadata = self.node.rows.metadata_space.available_and_total().unwrap_or_default();
+        let metadata = self.node.rows.metadata_space.usable_and_total().unwrap_or_default();
         let own = self.node.control.membership.peers().into_iter().find(|info| info.id == self.node.id);
         let info = own.ok_or_else(|| RpcError::internal("this node is missing from its own member list"))?;
         let (background, now) = (self.background.clone(), self.node.env.now());

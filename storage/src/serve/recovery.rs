@@ -4,6 +4,7 @@
 use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::BlockError;
 use crate::recovery::RecoveryError;
+use crate::space::METADATA_DISK_FULL;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::recovery::{
     EnablePoints, FULL_DISK_REMEDY, ReadRecovery, ReleasePoints, TakePoint,
@@ -52,12 +53,12 @@ impl Service {
         reply(&ids.len())
     }
 
-    /// Appends advice to a "data disks are full" error, if releasing recovery points would free space.
+    /// Appends advice to a "disk is full" error, if releasing recovery points would free space.
     pub(super) fn with_full_disk_remedy(&self, error: RpcError) -> RpcError {
         match error {
-            // Match the message too: a full metadata disk and a full witness node use the same error code, but releasing points does not help them.
+            // Match the message too: a full witness node uses the same error code, but releasing points does not help it.
             RpcError::Remote { code: code @ RemoteCode::NoSpace, message }
-                if message.ends_with(&BlockError::NoSpace.to_string())
+                if (message.ends_with(&BlockError::NoSpace.to_string()) || message == METADATA_DISK_FULL)
                     && self
                         .background
                         .recovery

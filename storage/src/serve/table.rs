@@ -4,7 +4,6 @@ use super::repair_row::is_damaged;
 use super::{HandlerResult, Request, Service, reply};
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
-use crate::space::admit_rows;
 use crate::tables::{Tables, with_row};
 use hayloft_common::capability::Capability;
 use hayloft_common::codec;
@@ -33,37 +32,11 @@ impl Service {
         self.check_overwrite(message.mode, &message.rows).await?;
         // Merges of replicated rows need no feed events, because the original writes already recorded them.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
-        self.check_space(&message.rows).await?;
+        self.node.admit_rows(&message.rows).await?;
         let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());
         let job = if redo_pin.is_some() { job.without_sync() } else { job };
         let outcome = self.node.rows.submit_at(epoch, job).await?;
         reply(&WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
-    }
-
-    /// Refuses rows if the metadata disk is full, or if they would add data beyond the machine's space limit.
-    pub(super) async fn check_space(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
-        self.node.rows.metadata_space.check()?;
-        match admit_rows(self.node.blocks.store.space_limit(), rows) {
-            Err(error) if !self.changes_stored_object(rows).await? => Err(error.into()),
-            _ => Ok(()),
-        }
-    }
-
-    /// Whether a write deletes an object or rewrites a stored version. In a versioned bucket, a deletion also writes live rows.
-    async fn changes_stored_object(&self, rows: &[RowBytes]) -> Result<bool, RpcError> {
-        let Some(first) = rows.first().filter(|row| row.table == TableId::Object) else { return Ok(false) };
-        let row =
-            codec::decode::<ObjectRow>(&first.bytes).map_err(|e| RpcError::bad_request(e.to_string()))?;
-        let Some(id) = row.live().map(|version| version.id) else { return Ok(true) };
-        let version_row = row.to_version_row().unwrap_or(row);
-        let key = ReadRow {
-            table: TableId::Object,
-            partition_key: version_row.partition_key(),
-            sort_key: version_row.sort_key(),
-        };
-        let stored =
-            self.stored_row(key).await?.row.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok());
-        Ok(stored.is_some_and(|stored| stored.live().is_some_and(|version| version.id == id)))
     }
 
     /// The time against which the expiry of object locks is checked: the earlier of this node's clock and the time that a majority of the nodes has

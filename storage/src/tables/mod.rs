@@ -26,6 +26,7 @@ pub mod list;
 mod locks;
 mod omit;
 mod overlay;
+mod priority;
 pub mod promise;
 pub mod queue;
 pub mod reaction;

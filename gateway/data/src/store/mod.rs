@@ -67,7 +67,10 @@ impl From<ConditionalError> for DomainError {
     fn from(failed: ConditionalError) -> Self {
         match failed {
             ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::AmbiguousConflict,
-            ConditionalError { error: error @ StoreError::Locked(_), .. } => error.into(),
+            // As for a plain write, `NoSpace` does not promise that no node has stored the row.
+            ConditionalError { error: error @ (StoreError::Locked(_) | StoreError::NoSpace(_)), .. } => {
+                error.into()
+            }
             ConditionalError { error, maybe_written: true } => Self::outcome_unknown(error),
             ConditionalError { error, .. } => error.into(),
         }

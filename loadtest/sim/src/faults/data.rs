@@ -96,8 +96,9 @@ pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
         FAULT,
         format!("metadata of {} is full (detectable: {is_detectable}) for {duration:?}", world.name(host)),
     );
-    world.fill_metadata(host, is_detectable);
     let seed = random.next_u64();
+    // Within the smallest reserve, the node refuses new data, or also maintenance, or every write.
+    world.fill_metadata(host, is_detectable.then_some(1 << (20 + seed % 4)));
     later(world, duration, move |world| {
         world.restore_space(host);
         if !is_detectable {

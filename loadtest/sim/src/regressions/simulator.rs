@@ -42,7 +42,7 @@ fn a_node_that_cannot_start_on_a_full_metadata_disk_is_restarted() {
     scenario(|ctx| async move {
         let world = &ctx.world;
         world.crash(0, true, 0);
-        world.fill_metadata(0, false);
+        world.fill_metadata(0, None);
         world.start(0);
         wait_until("the start fails", MINUTE, || world.log.text().contains("s0 did not start")).await;
         world.restore_space(0);

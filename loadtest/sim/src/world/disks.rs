@@ -90,11 +90,11 @@ impl World {
         storage.disks_created += 1;
     }
 
-    /// Fills the metadata disk. With `is_detectable`, the node can detect the low free space; otherwise its writes fail without warning.
-    pub(crate) fn fill_metadata(&self, host: HostId, is_detectable: bool) {
+    /// Fills the metadata disk. The node can measure `free_bytes`; without them, its writes fail without warning.
+    pub(crate) fn fill_metadata(&self, host: HostId, free_bytes: Option<u64>) {
         let state = self.state.lock();
-        if is_detectable {
-            state.storage[host].metadata_space.set_capacity(1 << 20);
+        if let Some(free_bytes) = free_bytes {
+            state.storage[host].metadata_space.set_capacity(free_bytes);
         } else {
             state.storage[host].metadata.set_full(true);
         }

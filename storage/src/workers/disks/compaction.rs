@@ -165,7 +165,8 @@ impl Compaction {
         for Candidates { disk, appending, segments } in disks {
             let min_percent =
                 if disk.is_low_on_space { min_percent.min(LOW_SPACE_PERCENT) } else { min_percent };
-            for (&segment, usage) in segments {
+            let allowance = background.node.blocks.store.compaction_allowance(disk.disk);
+            for (&segment, usage) in segments.iter().filter(|(_, usage)| usage.live_bytes <= allowance) {
                 let dead = usage.dead_bytes();
                 let dead_percent = dead * 100 / usage.file_bytes.max(1);
                 let all_dead = usage.live_blocks == 0;

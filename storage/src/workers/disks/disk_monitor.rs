@@ -16,7 +16,7 @@ pub fn watch(background: &Arc<Background>) {
     env.spawn("disk watch", async move {
         let node = &background.node;
         loop {
-            node.rows.metadata_space.refresh(&node.env).await;
+            node.measure_space().await;
             if let Err(error) = node.blocks.store.refresh().await {
                 tracing::warn!(%error, "cannot check the data disks");
             }
@@ -50,8 +50,6 @@ async fn reopen_missing_disks(background: &Background) {
         }
         _ => return,
     }
-    // A node without a working disk refuses uploads together with their rows, so the block scan alone would not find them.
-    background.sync.request_compare();
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
     if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::record_paths(&*engine, &stats)).await {

@@ -7,6 +7,8 @@
 //! itself, and all may trim at once, because no node goes below the share that it confirmed.
 
 use super::trim_queue::{Candidate, read_page};
+use crate::blocks::RetainedCopy;
+use crate::budget::Priority;
 use crate::commit::Job;
 use crate::meta::{Batch, Engine, Space};
 use crate::node::Node;
@@ -18,7 +20,7 @@ use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::ActiveLayout;
+use hayloft_common::layout::{ActiveLayout, Share};
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto_rpc::message::block::{MAX_SHOW_SHARES, ShareStats, ShowShares};
 use hayloft_proto_rpc::message::sync::HaveBlocks;
@@ -35,7 +37,7 @@ const SCANNED_KEY: &[u8] = b"trim:scanned";
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// Added to the pause for each entry left in the queue, so that a long queue is not reread constantly while a node is down.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
-/// Added for each copy that another node could not confirm. Asking again then averages at most 17 kB/s per node, however long the queue is.
+/// Added for each copy that another node could not confirm, or whose fragment has no space. Asking again then averages at most 17 kB/s per node, however long the queue is.
 const PAUSE_PER_REFUSAL: Duration = Duration::from_millis(2);
 /// The block bytes per batch. Limited because the other nodes read their shares from disk to confirm them.
 const BATCH_BYTES: u64 = 32 << 20;
@@ -145,6 +147,23 @@ async fn scan_after_change(
     Ok(())
 }
 
+/// Removes the candidates that need a new fragment, and whose whole copy a recovery point may retain.
+async fn without_retained(
+    background: &Background,
+    mut candidates: Vec<Candidate>,
+) -> Result<Vec<Candidate>, WorkerError> {
+    let mut points = background.recovery.points().await;
+    pull::read_blocking(&background.node, move |_| {
+        candidates.retain(|&Candidate { block, location, target, .. }| {
+            let copy = RetainedCopy { block, location, point: None };
+            !matches!(target, Share::Fragment(_))
+                || points.as_mut().is_some_and(|points| points.newest_requiring(&copy).is_none())
+        });
+        Ok(candidates)
+    })
+    .await
+}
+
 impl Pass {
     /// Reads the next page, and keeps the candidates whose shares are in the other nodes' indexes. This pre-check reads no block data. Without it,
     /// while one peer is down or being refilled, the healthy peer would reread its blocks in every pass.
@@ -191,6 +210,14 @@ impl Pass {
             bytes += u64::from(candidate.location.len);
             batch.push(candidate);
         }
+        // A fragment is new data while a recovery point retains the whole copy. A full node therefore trims only the copies that it will free.
+        let priority =
+            if node.blocks.store.accepts_new_blocks() { Priority::NewData } else { Priority::Compaction };
+        if priority == Priority::Compaction && !batch.is_empty() {
+            let count = batch.len();
+            batch = without_retained(background, batch).await?;
+            self.refusals = self.refusals.saturating_add((count - batch.len()) as u32);
+        }
         let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
             let blocks = queried.iter().map(|candidate| (candidate.block, candidate.references)).collect();
             async move {
@@ -202,8 +229,15 @@ impl Pass {
         let confirmed = self.confirmed_by_all(node, layout, batch, query_peer).await;
         let trims = stream::iter(confirmed).map(|candidate| async move {
             let Candidate { block, location, target, references, .. } = candidate;
-            let trimmed =
-                block_copies::trim(background, block, &location, target, (layout.epoch, references)).await;
+            let trimmed = block_copies::trim(
+                background,
+                block,
+                &location,
+                target,
+                (layout.epoch, references),
+                priority,
+            )
+            .await;
             if matches!(trimmed, Err(WorkerError::Block(_))) {
                 // Verify the local copy, which may be corrupt. Errors can be ignored, because they recur in the next pass.
                 drop(block_copies::verify(background, block, &location).await);

@@ -50,8 +50,6 @@ struct Peers {
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
     interruptions: u64,
-    /// How often the machine had fallen back below its space limit, as of the last step.
-    space_recoveries: u64,
 }
 
 /// When to compare with a peer, and the progress of the current comparison.
@@ -105,16 +103,6 @@ impl Peers {
                 peer.failures = 0;
             }
         }
-    }
-
-    /// Returns whether this node has just dropped below its space limit. It refused writes while it was full, so it must catch up as after an
-    /// outage.
-    fn has_regained_space(&mut self, recoveries: u64) -> bool {
-        let has_regained = std::mem::replace(&mut self.space_recoveries, recoveries) != recoveries;
-        for peer in self.peers.values_mut().filter(|_| has_regained) {
-            peer.is_compared = false;
-        }
-        has_regained
     }
 
     /// Takes the rounds to work on: those in progress, then those that are due.
@@ -187,8 +175,11 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            let has_regained_space = peers.has_regained_space(node.blocks.store.space_limit().recoveries());
-            let are_all_due = background.sync.take_compare_request() || was_interrupted || has_regained_space;
+            let has_missed_writes = node.has_become_writable();
+            for peer in peers.peers.values_mut() {
+                peer.is_compared &= !has_missed_writes;
+            }
+            let are_all_due = background.sync.take_compare_request() || was_interrupted || has_missed_writes;
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             background.sync.set_comparing(peers.peers.values().any(|peer| peer.is_awaited));

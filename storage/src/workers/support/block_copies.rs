@@ -8,6 +8,7 @@
 
 use super::block_fragments;
 use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose, RetainedCopy};
+use crate::budget::Priority;
 use crate::commit::Job;
 use crate::data_disks::{COPY_SPACES, decode_copy};
 use crate::meta::{Batch, KeyRange, Space};
@@ -129,6 +130,7 @@ pub(crate) async fn trim(
     from: &Location,
     target: Share,
     (epoch, references): (u64, Hash),
+    priority: Priority,
 ) -> Result<Trimmed, WorkerError> {
     let node = &background.node;
     let _guard = lock(node, &block).await?;
@@ -144,8 +146,7 @@ pub(crate) async fn trim(
         let put_guard = put_guard.insert(background.block_work.guard_put(&node.env, block));
         let put = node.blocks.store.put_verified(Purpose::Store, block, fragment.clone());
         let location = match with_timeout(put).await {
-            // Trimming is how a full disk gets space back, so it may use the reserve.
-            Err(WorkerError::Block(BlockError::NoSpace)) => {
+            Err(WorkerError::Block(BlockError::NoSpace)) if priority == Priority::Compaction => {
                 with_timeout(node.blocks.store.put_to(from.disk, Purpose::Maintenance, block, fragment))
                     .await?
             }

@@ -7,7 +7,6 @@
 
 use crate::commit::Job;
 use crate::node::Node;
-use crate::space::{adds_data, admit_rows};
 use crate::tables::TablesError;
 use crate::tables::compare::{self, Walk};
 use crate::tables::queue::Entry;
@@ -226,18 +225,16 @@ async fn merge(
             bytes += row.len();
             job.push(RowBytes { table, bytes: row.into_vec() });
         }
-        node.rows.metadata_space.check()?;
+        // A full node merges only the rows that add no data, such as deletions. The pull still fails, so that the partition does not count as
+        // synchronized.
+        let (job, refusal) = node.admit_each(job).await?;
         if node.env.now().saturating_sub(requested_at) > PULLED_MAX_AGE {
             return Err(RpcError::Timeout.into());
         }
-        // At the machine's space limit, merge only the rows that add no data, such as deletions. The pull still fails, so that the partition does
-        // not count as synchronized.
-        let admitted = admit_rows(node.blocks.store.space_limit(), &job);
-        job.retain(|row| admitted.is_ok() || !adds_data(row));
         let count = job.len() as u64;
         let job = Job::rows(WriteRows::new(WriteMode::Merge, job)).at_epoch(epoch);
         let done = plane.commit.submit(job).await?;
-        admitted?;
+        refusal.map_or(Ok(()), Err)?;
         missing |= !done.missing.is_empty();
         pulled += Pulled { rows: count, bytes: bytes as u64 };
     }

@@ -1,0 +1,92 @@
+//! Applies the space budget to the data disks, and tests whether a disk that has refused a write accepts writes again.
+
+use super::disk_health::{Event, Health};
+use super::error::BlockError;
+use super::format::TMP;
+use super::index::DiskId;
+use super::volume::Volume;
+use super::{BlockStore, Purpose};
+use crate::budget::{Budget, Priority};
+use crate::disk::Space;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+const MAX_TRIAL_BYTES: usize = 4 << 20;
+
+impl BlockStore {
+    pub(crate) fn budget(&self, disk: DiskId) -> Result<Arc<Budget>, BlockError> {
+        Ok(self.volume_of(disk)?.budget.clone())
+    }
+
+    /// See [`Budget::set_unflushed`].
+    pub(crate) fn set_unflushed(&self, file_system: u64, bytes: u64) {
+        for volume in self.0.disks.read().volumes.values() {
+            if volume.file_system == Some(file_system) {
+                volume.budget.set_unflushed(bytes);
+            }
+        }
+    }
+
+    /// The bytes that a compaction may copy on this disk, as of its last check.
+    pub(crate) fn compaction_allowance(&self, disk: DiskId) -> u64 {
+        self.volume_of(disk).map_or(0, |volume| volume.allowance(Priority::Compaction))
+    }
+
+    pub(crate) fn accepts_new_blocks(&self) -> bool {
+        !self.space_limit().is_reached()
+            && self.0.disks.read().volumes.values().any(|volume| volume.health().accepts_writes())
+    }
+
+    /// Records that this node may have missed a write. Polling the disks would overlook a short period without space.
+    pub(crate) fn record_refusal(&self) {
+        self.0.has_refused.store(true, Relaxed);
+    }
+
+    pub(crate) fn take_refusal(&self) -> bool {
+        self.0.has_refused.swap(false, Relaxed)
+    }
+}
+
+impl Volume {
+    fn allowance(&self, priority: Priority) -> u64 {
+        self.budget.allowance(priority, self.free_bytes.load(Relaxed))
+    }
+
+    /// Space left for new blocks, within the budget and the configured capacity.
+    pub(super) fn available(&self) -> u64 {
+        let below_capacity = |capacity: u64| capacity.saturating_sub(self.usage.lock().allocated_bytes());
+        self.capacity.map_or(u64::MAX, below_capacity).min(self.allowance(Priority::NewData))
+    }
+
+    /// Queries the file system's free space. Returns it together with the space available for new blocks.
+    pub(super) fn refresh(&self) -> Option<(Space, u64)> {
+        let space = self.disk.space().ok()?;
+        self.free_bytes.store(space.available, Relaxed);
+        let available = self.available();
+        self.event(Event::Space { available, reserve: 0 });
+        Some((space, available))
+    }
+
+    /// Fails if the disk does not accept a block for this purpose, after the `queued` bytes before it in its batch.
+    pub(super) fn admit(&self, purpose: Purpose, queued: usize) -> Result<(), BlockError> {
+        let priority = if purpose == Purpose::Maintenance { Priority::Compaction } else { Priority::NewData };
+        let is_full = self.ensure_online()? == Health::Full && priority == Priority::NewData;
+        if is_full || self.allowance(priority) <= queued as u64 { Err(BlockError::NoSpace) } else { Ok(()) }
+    }
+
+    /// Repeats a refused write on a temporary file, if the file system reports free space. Quotas and pools of disks can refuse writes regardless.
+    pub(super) fn try_writing(&self) {
+        if self.health() != Health::Full || !self.monitor.lock().needs_trial_write || self.available() == 0 {
+            return;
+        }
+        let path = format!("{TMP}/trial");
+        // Random bytes, because a compressing file system needs no space for zeros.
+        let mut bytes = vec![0; self.last_write_bytes.load(Relaxed).clamp(1, MAX_TRIAL_BYTES)];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        let written = self.disk.create_filled(&path, &[&bytes], true).and_then(|file| file.sync());
+        if written.and(self.disk.remove(&path)).is_ok() {
+            self.monitor.lock().needs_trial_write = false;
+            self.refresh();
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Admits writes of rows by the space budget and the host's limit, and notices when a node that has refused writes accepts them again.
+
+use super::Node;
+use crate::blocks::BlockError;
+use crate::budget::Priority;
+use hayloft_proto_rpc::error::RpcError;
+use hayloft_proto_rpc::message::table::RowBytes;
+
+impl Node {
+    /// Measures the metadata's file system, and tells the data disks on it how much the engine has yet to write there.
+    pub(crate) async fn measure_space(&self) {
+        let (space, unflushed) = (&self.rows.metadata_space, self.rows.engine.unflushed_bytes());
+        space.measure(&self.env, unflushed).await;
+        if let Some(file_system) = space.file_system() {
+            self.blocks.store.set_unflushed(file_system, unflushed);
+        }
+    }
+
+    /// Counts rows of this size against the free space and the host's limit, or refuses them.
+    pub(crate) async fn claim_space(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
+        let (space, store) = (&self.rows.metadata_space, &self.blocks.store);
+        if space.is_outdated() {
+            self.measure_space().await;
+        }
+        let claimed = space.claim(priority, bytes).and_then(|()| {
+            if store.space_limit().claim_metadata(priority, bytes) {
+                Ok(())
+            } else {
+                Err(BlockError::NoSpace.into())
+            }
+        });
+        claimed.inspect_err(|_| store.record_refusal())
+    }
+
+    /// As [`Node::claim_space`], for one atomic write. Only a full node reads its stored rows to find the write's priority.
+    pub(crate) async fn admit_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
+        if self.claim_space(Priority::NewData, total_bytes(rows)).await.is_ok() {
+            return Ok(());
+        }
+        let copy = rows.to_vec();
+        let priority = self.rows.read_tables(move |tables, view| tables.priority(view, &copy)).await?;
+        self.claim_space(priority, total_bytes(rows)).await
+    }
+
+    /// Admits unrelated rows one by one. Returns those that may be written, and the error if any was refused.
+    pub(crate) async fn admit_each(
+        &self,
+        rows: Vec<RowBytes>,
+    ) -> Result<(Vec<RowBytes>, Option<RpcError>), RpcError> {
+        if self.claim_space(Priority::NewData, total_bytes(&rows)).await.is_ok() {
+            return Ok((rows, None));
+        }
+        let ranked = self.rows.read_tables(move |tables, view| {
+            let rank = |row| Ok((tables.priority(view, std::slice::from_ref(&row))?, row));
+            rows.into_iter().map(rank).collect::<Result<Vec<_>, _>>()
+        });
+        let (mut admitted, mut refusal) = (Vec::new(), None);
+        for (priority, row) in ranked.await? {
+            match self.claim_space(priority, row.bytes.len() as u64).await {
+                Ok(()) => admitted.push(row),
+                Err(error) => refusal = Some(error),
+            }
+        }
+        Ok((admitted, refusal))
+    }
+
+    /// Returns true once after each period in which this node was full or had no writable disk. It may have missed writes, so it must catch up.
+    pub(crate) fn has_become_writable(&self) -> bool {
+        let store = &self.blocks.store;
+        if store.accepts_new_blocks() && self.rows.metadata_space.allows(Priority::NewData, 0) {
+            return store.take_refusal();
+        }
+        store.record_refusal();
+        false
+    }
+}
+
+fn total_bytes(rows: &[RowBytes]) -> u64 {
+    rows.iter().map(|row| row.bytes.len() as u64).sum()
+}

@@ -1,0 +1,111 @@
+//! Decides from the stored rows whether a write adds data or frees space, which sets its priority on a full disk.
+
+use super::{Tables, TablesError, with_row};
+use crate::budget::Priority;
+use crate::meta::View;
+use hayloft_common::codec;
+use hayloft_common::schema::{K2vItemRow, ObjectRow, Row, TableId};
+use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
+
+/// The IDs of the gateways' hidden buckets begin with this. Those of users' buckets are random.
+const SYSTEM_BUCKET_PREFIX: &[u8] = b"hayloft";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    AddsVersion,
+    /// An upload, a part or a K2V value.
+    AddsValue,
+    AddsMarker,
+    /// An entry of the event log, or another record that a gateway keeps for itself.
+    AddsSystemRecord,
+    /// The key never existed, or this replica has missed its write. A replica cannot tell which.
+    AddsTombstone,
+    /// Changes a stored version's tags, lock or encryption, or makes it current.
+    RewritesVersion,
+    /// Deletes or hides something that this replica has.
+    Deletes,
+    Neutral,
+}
+
+impl Tables {
+    /// The priority of rows that are written atomically. A write of an object begins with that object's row.
+    pub(crate) fn priority(self, view: &dyn View, rows: &[RowBytes]) -> Result<Priority, TablesError> {
+        let effects = rows.iter().map(|row| self.effect(view, row)).collect::<Result<Vec<_>, _>>()?;
+        let (first, has) = (effects.first().copied(), |effect| effects.contains(&effect));
+        Ok(if first == Some(Effect::AddsVersion) || has(Effect::AddsValue) {
+            Priority::NewData
+        } else if first == Some(Effect::RewritesVersion) || has(Effect::Deletes) {
+            // In a versioned bucket, these also write live rows, such as a copy of the `null` version.
+            Priority::Deletion
+        } else if has(Effect::AddsVersion) || has(Effect::AddsMarker) {
+            Priority::NewData
+        } else if has(Effect::AddsTombstone) || has(Effect::AddsSystemRecord) {
+            Priority::Maintenance
+        } else {
+            Priority::Deletion
+        })
+    }
+
+    /// A malformed row is neutral, because its commit will fail.
+    fn effect(self, view: &dyn View, row: &RowBytes) -> Result<Effect, TablesError> {
+        Ok(match row.table {
+            TableId::Object => match codec::decode(&row.bytes) {
+                Ok(object) => self.object_effect(view, &object)?,
+                Err(_) => Effect::Neutral,
+            },
+            TableId::K2vItem => match codec::decode::<K2vItemRow>(&row.bytes) {
+                Ok(item) if item.is_live() && item.bucket.0.starts_with(SYSTEM_BUCKET_PREFIX) => {
+                    Effect::AddsSystemRecord
+                }
+                Ok(item) if item.is_live() => Effect::AddsValue,
+                Ok(item) if self.read_short(view, &key_of(&item))?.is_some() => Effect::Deletes,
+                Ok(_) => Effect::AddsTombstone,
+                Err(_) => Effect::Neutral,
+            },
+            TableId::Upload | TableId::Part => {
+                let is_live =
+                    with_row!(row.table, R => codec::decode::<R>(&row.bytes).is_ok_and(|row| row.is_live()));
+                if is_live { Effect::AddsValue } else { Effect::Neutral }
+            }
+            TableId::Manifest
+            | TableId::BlockRef
+            | TableId::Key
+            | TableId::Bucket
+            | TableId::Alias
+            | TableId::AdminToken
+            | TableId::Floor
+            | TableId::Settings
+            | TableId::Feed => Effect::Neutral,
+        })
+    }
+
+    fn object_effect(self, view: &dyn View, row: &ObjectRow) -> Result<Effect, TablesError> {
+        let stored_at = |row: &ObjectRow| {
+            let bytes = self.read_short(view, &key_of(row))?;
+            Ok::<_, TablesError>(bytes.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok()))
+        };
+        let stored = stored_at(row)?;
+        let replaced = stored.as_ref().and_then(ObjectRow::live);
+        let Some(version) = row.live() else {
+            return Ok(match (&stored, replaced) {
+                (None, _) => Effect::AddsTombstone,
+                (_, None) => Effect::Neutral,
+                _ => Effect::Deletes,
+            });
+        };
+        let own_row = stored_at(row.to_version_row().as_ref().unwrap_or(row))?;
+        Ok(if own_row.as_ref().and_then(ObjectRow::live).is_some_and(|own| own.id == version.id) {
+            Effect::RewritesVersion
+        } else if !version.is_marker() {
+            Effect::AddsVersion
+        } else if replaced.is_some_and(|replaced| !replaced.is_marker()) {
+            Effect::Deletes
+        } else {
+            Effect::AddsMarker
+        })
+    }
+}
+
+fn key_of<R: Row>(row: &R) -> ReadRow {
+    ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() }
+}
