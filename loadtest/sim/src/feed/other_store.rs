@@ -7,6 +7,7 @@ use super::check::Current;
 use super::shared::Shared;
 use async_trait::async_trait;
 use futures::TryStreamExt as _;
+use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Origin, TagSet};
 use hayloft_gateway::data::{
     Connector, DomainError, Download, ListStart, Listed, Listing, ObjectEntry, ObjectHead, ObjectPermission,
@@ -20,6 +21,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How long a gateway may take to correct its own outdated upload.
+const CORRECTION_TIME: Duration = Duration::from_secs(5);
+
 pub(crate) struct OtherStore {
     shared: Arc<Shared>,
     state: Mutex<State>,
@@ -31,6 +35,8 @@ struct State {
     failure_rate: f64,
     keys: BTreeMap<String, Entry>,
     connections: usize,
+    /// When the gateway of a connection crashed.
+    crashes: BTreeMap<usize, Duration>,
     /// The next upload takes this long.
     next_upload: Option<Duration>,
 }
@@ -42,6 +48,20 @@ struct Entry {
     last_caller: Option<usize>,
     /// The state that the last write replaced. Set only if the previous access to this key came from another gateway.
     overtaken: Option<Current>,
+    /// The connection and the time of the last write.
+    last_write: Option<(usize, Duration)>,
+    /// The state that the gateway before the last writer had written.
+    taken_over: Option<Current>,
+}
+
+/// Records a crash when the gateway's tasks are dropped.
+struct CrashGuard(Connection);
+
+impl Drop for CrashGuard {
+    fn drop(&mut self) {
+        let Connection { store, number } = &self.0;
+        store.state.lock().crashes.insert(*number, store.shared.now());
+    }
 }
 
 /// A gateway's connection, which lasts until the gateway restarts.
@@ -63,15 +83,29 @@ impl OtherStore {
     pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
         let mut random = shared.ctx.world.rng("other store");
         let failure_rate = [0.0, 0.1, 0.5][random.random_range(0..3)];
-        let state = State { random, failure_rate, keys: BTreeMap::new(), connections: 0, next_upload: None };
+        let state = State {
+            random,
+            failure_rate,
+            keys: BTreeMap::new(),
+            connections: 0,
+            crashes: BTreeMap::new(),
+            next_upload: None,
+        };
         Arc::new(Self { shared, state: Mutex::new(state) })
     }
 
     /// Returns a connector with a new connection number. Called each time a gateway starts.
-    pub(super) fn connector(self: &Arc<Self>) -> Arc<dyn Connector> {
+    pub(super) fn connector(self: &Arc<Self>, env: &Env) -> Arc<dyn Connector> {
         let mut state = self.state.lock();
         state.connections += 1;
-        Arc::new(Connection { store: self.clone(), number: state.connections })
+        let connection = Connection { store: self.clone(), number: state.connections };
+        drop(state);
+        let guard = CrashGuard(connection.clone());
+        env.spawn("crash guard", async move {
+            let _guard = guard;
+            std::future::pending::<()>().await;
+        });
+        Arc::new(connection)
     }
 
     #[cfg(test)]
@@ -91,8 +125,16 @@ impl OtherStore {
 
     /// Whether `key` had `state` until a delayed write from another gateway replaced it. That gateway normally rereads the source object and corrects
     /// the copy. If it stops first, the copy stays stale until the weekly full comparison.
+    ///
+    /// A gateway that replays old versions after a takeover reads the copy before it writes. It is excused only if it crashed right after its write.
     pub(super) fn was_overtaken(&self, key: &str, state: &Current) -> bool {
-        self.state.lock().keys.get(key).is_some_and(|entry| entry.overtaken.as_ref() == Some(state))
+        let State { keys, crashes, .. } = &*self.state.lock();
+        let was_interrupted =
+            |(writer, at)| crashes.get(&writer).is_some_and(|crash| *crash <= at + CORRECTION_TIME);
+        keys.get(key).is_some_and(|entry| {
+            entry.overtaken.as_ref() == Some(state)
+                || entry.taken_over.as_ref() == Some(state) && entry.last_write.is_some_and(was_interrupted)
+        })
     }
 }
 
@@ -136,6 +178,13 @@ impl Connection {
             let caller_changed =
                 entry.last_caller.replace(self.number).is_some_and(|last| last != self.number);
             entry.overtaken = caller_changed.then(|| current(entry.object.as_ref()));
+            if entry
+                .last_write
+                .replace((self.number, shared.now()))
+                .is_some_and(|(last, _)| last != self.number)
+            {
+                entry.taken_over = Some(current(entry.object.as_ref()));
+            }
             entry.object = object;
             if let Some(head) = &mut entry.object {
                 head.version.modified_ms = shared.ctx.world.tester.wall_millis();

@@ -86,7 +86,7 @@ impl Targets {
         let (store, planted) =
             (targets.store.clone(), world.bug.map(crate::options::planted).unwrap_or_default());
         world.on_gateway_start(move |daemon| {
-            daemon.gateway.overlay.set_connector(store.connector());
+            daemon.gateway.overlay.set_connector(store.connector(&daemon.env));
             let retention = Some(trimming.retention());
             let options = delivery::Options { planted, retention, ..delivery::Options::default() };
             // The handle is not needed, because delivery stops when the gateway's tasks are aborted.
