@@ -19,7 +19,10 @@ RELEASE = [
     "sdks::javascript_sdk_3",
 ]
 # The files that take longest or wait most. They go first, so that no core is idle at the end.
-LONGEST = "alerts access_matrix console_machines console_cluster console_objects console_buckets manual".split()
+LONGEST = """
+    encryption coding disks alerts origin_hostile setup replica_recovery lost_blocks console_machines access_matrix
+    notifications machines failures witness providers
+""".split()
 
 
 def short_name(path: pathlib.Path) -> str:

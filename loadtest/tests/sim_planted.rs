@@ -79,7 +79,7 @@ planted! {
     roster_goes_back: RosterNotDurable, run(0, BRIEF), "has not saved its roster";
     removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
     late_counts: LateEventAcknowledged, run(0, BRIEF), "neither an event nor a gap";
-    fence_not_durable: FenceNotDurable, run(66, BRIEF), "gap";
+    fence_not_durable: FenceNotDurable, run(67, BRIEF), "gap";
     cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
     drop_before_gone: DropBeforeTrimmed, run(0, BRIEF), "neither an event nor a gap";
     earlier_try_no_event: NoEventForEarlierAttempt, run(2, BRIEF), "neither an event nor a gap";
@@ -90,8 +90,8 @@ planted! {
     fragment_counts_as_copy: FragmentCountsAsCopy, run(2, None), "P3: the reference";
     refer_on_quorum: ReferOnQuorum, run(2, None), "P3: the reference";
     phase_skips_holder: PhaseSkipsHolder, run(2, None), "P3: the reference";
-    fetch_replaces_fragment: FetchReplacesFragment, run(1, None), "P3: the reference";
-    code_the_envelope: FragmentsFromCompressedBytes, run(3, None), "cannot be rebuilt";
+    fetch_replaces_fragment: FetchReplacesFragment, run(6, None), "P3: the reference";
+    code_the_envelope: FragmentsFromCompressedBytes, run(8, None), "cannot be rebuilt";
     parity_unchecked: ParityUnchecked, run(1, None), "cannot be rebuilt";
     row_before_block: RowBeforeBlock, run(0, BRIEF), "stores the row of";
     etag_in_condition: EtagInCondition, tiny(), "E1: an ETag in hexadecimal was sent";

@@ -40,7 +40,7 @@ def start(unit: str) -> None:
         pathlib.Path(address).chmod(0o777)
         notices.settimeout(0.1)
         # Like a service, the daemon does not inherit the variables of the operator's shell.
-        environment = {name: os.environ[name] for name in ("PATH", "AWS_LC_SYS_NO_JITTER_ENTROPY")}
+        environment = {"PATH": os.environ["PATH"]}
         environment["NOTIFY_SOCKET"] = address
         if (settings := pathlib.Path(f"/run/{unit}.env")).exists():
             environment.update(line.split("=", 1) for line in settings.read_text().splitlines())
