@@ -122,6 +122,13 @@ pub struct Identity {
     pub node: NodeId,
 }
 
+impl BucketId {
+    /// Whether this is a hidden bucket in which gateways keep their own records. The IDs of users' buckets are random.
+    pub fn is_system(&self) -> bool {
+        self.0.starts_with(b"hayloft")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "The metadata disk of {{ $labels.instance }} is nearly full"
           description: "The node cannot accept writes once this disk is full."
+      - alert: HayloftFullSoon
+        expr: "hayloft_space_full_in_seconds > 0"
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will be full in about {{ $value | humanizeDuration }}"
+          description: "`hayloft status` shows the cause and the remedies."
       - alert: HayloftRot
         expr: "increase(block_corruption_counter[1d]) > 0"
         for: 0m
@@ -122,7 +129,7 @@ groups:
           summary: "The metadata mirror of {{ $labels.instance }} is not up to date"
           description: "A recovery from its data disks could lack recent changes. `hayloft status` shows the cause."
       - alert: HayloftMassDeletion
-        expr: "hayloft_recovery_recently_retained_bytes >= clamp_min(hayloft_block_live_bytes / 3, 100000000)"
+        expr: "(hayloft_recovery_recently_retained_bytes - hayloft_recovery_regular_churn_bytes or hayloft_recovery_recently_retained_bytes) >= clamp_min(hayloft_block_live_bytes / 3, 100000000)"
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -49,6 +49,9 @@ function usageCells(bucket, usage) {
             meter(usage.bytes, maxSize, `Quota of ${nameOf(bucket)}`),
           ]
         : null,
+      usage.lockedBytes ? h("small", {}, ` (${size(usage.lockedBytes)} locked)`) : null,
+      usage.uploadBytes ? h("small", {}, ` + ${size(usage.uploadBytes)} of unfinished uploads`) : null,
+      usage.itemBytes ? h("small", {}, ` + ${size(usage.itemBytes)} of K2V items`) : null,
     ),
   ];
 }

@@ -8,6 +8,7 @@ import { readHealth } from "./health.js";
 import { icon } from "./icons.js";
 import { zonesOf } from "./nodes.js";
 import { clusterMap } from "./overview/map.js";
+import { spaceCard } from "./overview/space.js";
 import { figures, problemList, shareCards, verdict } from "./overview/summary.js";
 import { trafficCard } from "./overview/traffic.js";
 import { layoutProgress, repairProgress } from "./progress.js";
@@ -76,6 +77,7 @@ export async function showOverview(place) {
       !(history instanceof Error) && layoutProgress(history),
       h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
       shareCards(health),
+      spaceCard(health, status instanceof Error ? [] : status.nodes),
       recoveryPointsCard(health, status instanceof Error ? [] : status.nodes),
       !(status instanceof Error) && bandwidthCard(status),
       !(status instanceof Error) && repairProgress(status.nodes),

@@ -38,11 +38,25 @@ const ON_OTHER_TABS = [
 ];
 
 /** @param {Bucket} bucket */
-function detailsCard({ info, session }) {
+function abortUploads(bucket) {
+  const fields = [{ name: "hours", label: "Older than, in hours", type: "number", value: "24" }];
+  const text = "Their parts are deleted. A client that is still uploading has to start again.";
+  ask({ title: "Abort unfinished uploads", text, fields, action: "Abort uploads" }, async ({ hours }) => {
+    if (!/^\d+$/.test(hours)) throw new Error("Enter a whole number of hours.");
+    const request = { bucketId: bucket.info.id, olderThanSecs: Number(hours) * 3600 };
+    const { uploadsDeleted } = await act("CleanupIncompleteUploads", request);
+    say(`${count(uploadsDeleted, "upload")} aborted.`);
+    await bucket.reload();
+  });
+}
+
+/** @param {Bucket} bucket */
+function detailsCard(bucket) {
+  const { info, session } = bucket;
   const { unfinishedUploads: uploads, unfinishedMultipartUploadBytes: uploadBytes } = info;
   return card(
     "Details",
-    {},
+    { actions: uploads > 0 && button("Abort old uploads", () => abortUploads(bucket)) },
     facts([
       ["S3 endpoint", h("code", {}, session.s3.url)],
       ["Region", h("code", {}, session.s3.region)],

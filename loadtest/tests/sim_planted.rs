@@ -1,7 +1,7 @@
 //! The simulator finds each planted bug, by the symptom that it should have.
 
 use clap::ValueEnum as _;
-use hayloft_loadtest::sim::{Bug, Options, simulate};
+use hayloft_loadtest::sim::{Bug, Options, Redundancy, simulate};
 
 /// Any change of timing changes what a seed does, so the listed seed is only where the search begins.
 const SEARCHED_SEEDS: u64 = 100;
@@ -98,6 +98,8 @@ planted! {
     block_key_reused: BlockKeyReused, tiny(), "reused a key and nonce";
     plaintext_accepted: PlaintextAccepted, tiny(), "E4: an invention took effect";
     misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
+    refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
+    overfilled_conversion: TrimIgnoresPoints, Options { redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     retire_early: RetireEarly, tiny(), "E5: ";
 }
 

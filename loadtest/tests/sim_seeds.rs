@@ -100,6 +100,13 @@ fn items_keep_concurrent_values_and_pollers_miss_nothing() {
     items(FIRST);
 }
 
+#[test]
+fn deleting_makes_a_full_cluster_writable_with_any_number_of_copies() {
+    for copies in 1..=3 {
+        passes(Options { copies: Some(copies), fill: true, ..options(FIRST) }, &["space: writable again"]);
+    }
+}
+
 /// With a change feed. `done` is what its consumers must have done besides reading.
 fn with_feed(seed: u64, workload: &str, done: &[&str]) {
     let workload = Some(Workload::from_str(workload, false).expect("a workload"));

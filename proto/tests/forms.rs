@@ -103,6 +103,7 @@ fn message_and_reply_encodings_are_stable() {
         table::ReadRange,
         table::ListKeys,
         table::ReadCounters,
+        table::CountLocked,
     };
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());

@@ -2,12 +2,17 @@
 //!
 //! Each file system has a *reserve* that new data may not use. Other writes may use a part of it that depends on their [`Priority`]. Writes that free
 //! space therefore still work after all others have stopped.
+//!
+//! Metadata frees space only by being rewritten. The reserve therefore grows by the *working space* of the engine's largest compaction and of a merge
+//! of the metadata mirror.
 
 use crate::limits::DEFAULT_DISK_RESERVE;
+use hayloft_proto_rpc::message::table::RowBytes;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 const MIN_RESERVE: u64 = 8 << 20;
+const MIN_COMPACTION_GAIN: u64 = 64 << 10;
 /// The factor by which a row's size is charged, because it is written to the journal, the database and at least one metadata mirror.
 pub(crate) const ROW_COPIES: u64 = 3;
 
@@ -42,27 +47,65 @@ pub(crate) fn reserve_of(total: u64) -> u64 {
     (total / 50).clamp(MIN_RESERVE, DEFAULT_DISK_RESERVE)
 }
 
+pub(crate) fn total_bytes<'a>(rows: impl IntoIterator<Item = &'a RowBytes>) -> u64 {
+    rows.into_iter().map(|row| row.bytes.len() as u64).sum()
+}
+
+/// Whether a shortage of space justifies rewriting `bytes` of metadata, in which `changed` of `entries` are new and may have replaced others.
+///
+/// The threshold falls with the `usable` space, down to a thirty-second, which bounds the write amplification on a full disk.
+pub(crate) fn is_worth_compacting(bytes: u64, changed: u64, entries: u64, usable: u64) -> bool {
+    let gain = u128::from(bytes) * u128::from(changed.min(entries)) / u128::from(entries.max(1));
+    gain >= (usable / 4).max(bytes / 32).max(MIN_COMPACTION_GAIN).into()
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     reserve: u64,
-    /// The metadata engine's memtables, if it is on this file system. It flushes them without asking for space.
+    /// What the metadata engine has buffered, if it is on this file system. It flushes that without asking for space.
     unflushed: AtomicU64,
+    /// The working space of the engine, and of the mirror.
+    compaction: AtomicU64,
+    mirror: AtomicU64,
 }
 
 impl Budget {
     pub(crate) fn new(reserve: u64) -> Self {
-        Self { reserve, unflushed: 0.into() }
+        Self { reserve, ..Self::default() }
     }
 
-    pub(crate) fn set_unflushed(&self, bytes: u64) {
-        self.unflushed.store(bytes, Relaxed);
+    pub(crate) fn set_engine(&self, unflushed: u64, compaction: u64) {
+        self.unflushed.store(unflushed, Relaxed);
+        self.compaction.store(compaction, Relaxed);
+    }
+
+    pub(crate) fn mirror(&self) -> u64 {
+        self.mirror.load(Relaxed)
+    }
+
+    pub(crate) fn set_mirror(&self, bytes: u64) {
+        self.mirror.store(bytes, Relaxed);
     }
 
     /// The bytes that writes of this priority must leave free.
     pub(crate) fn floor(&self, priority: Priority) -> u64 {
-        // If another program has taken the space of a flush, only deleting can bring it back.
-        let unflushed = if priority == Priority::Deletion { 0 } else { self.unflushed.load(Relaxed) };
-        priority.floor(self.reserve).saturating_add(unflushed)
+        match priority {
+            Priority::NewData | Priority::Maintenance => {
+                self.for_engine() + priority.floor(self.reserve.saturating_add(self.mirror()))
+            }
+            Priority::Compaction => self.unflushed.load(Relaxed) + priority.floor(self.reserve),
+            // If another program has taken the space of a flush, only deleting can bring it back.
+            Priority::Deletion => priority.floor(self.reserve),
+        }
+    }
+
+    /// The bytes that the mirror must leave free when it rewrites itself. The engine may be compacting at the same time.
+    pub(crate) fn mirror_rewrite_floor(&self) -> u64 {
+        self.for_engine() + Priority::Maintenance.floor(self.reserve)
+    }
+
+    fn for_engine(&self) -> u64 {
+        self.unflushed.load(Relaxed) + self.compaction.load(Relaxed)
     }
 
     /// How many of `free` bytes the writes of this priority may use.
@@ -80,12 +123,21 @@ mod tests {
         #[test]
         fn each_priority_leaves_space_for_the_next(total in 100u64 << 20..1 << 44, unflushed in 0u64..64 << 20) {
             let (budget, mut free) = (Budget::new(reserve_of(total)), total);
-            budget.set_unflushed(unflushed);
+            budget.set_engine(unflushed, 0);
             for priority in [Priority::NewData, Priority::Maintenance, Priority::Compaction, Priority::Deletion] {
                 prop_assert!(free > unflushed && budget.allowance(priority, free) >= 1 << 20);
                 free -= budget.allowance(priority, free);
             }
             prop_assert!(free > 0);
+        }
+
+        #[test]
+        fn a_full_disk_can_rewrite_its_database_and_its_mirror_at_once(compaction in 0u64..1 << 40, mirror in 0u64..1 << 40) {
+            let budget = Budget::new(MIN_RESERVE);
+            budget.set_engine(1 << 20, compaction);
+            budget.set_mirror(mirror);
+            let left = budget.floor(Priority::NewData) - mirror;
+            prop_assert!(left > budget.mirror_rewrite_floor() && budget.allowance(Priority::Compaction, left) > compaction);
         }
     }
 }

@@ -4,6 +4,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
+mod account;
 pub mod adoption;
 pub mod arrivals;
 pub mod blocks;
@@ -14,6 +15,7 @@ pub mod daemon;
 pub mod data_disks;
 pub mod disk;
 pub mod extract;
+mod forecast;
 #[cfg(test)]
 mod golden;
 pub mod hosting;

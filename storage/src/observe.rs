@@ -121,7 +121,7 @@ impl Observer {
         }
         match self.background.node.blocks.store.stats().await {
             Ok(disks) if disks.iter().any(|disk| disk.health.accepts_writes()) => {
-                text(StatusCode::OK, format!("{}\n", health_line(cluster_state(&self.background.node))))
+                text(StatusCode::OK, format!("{}\n", health_line(cluster_state(&self.background))))
             }
             Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no data disk accepts new blocks\n".into()),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
@@ -168,6 +168,10 @@ impl Observer {
             self.commits.writes.set(commits.jobs);
             self.commits.batches.set(commits.batches);
             self.commits.failed.set(commits.failed);
+        }
+        if let Ok(space) = self.machine.space().await {
+            let full_in_secs = space.forecast.map(|forecast| forecast.full_in_secs);
+            self.disks.set_space(&space.account.parts(), full_in_secs, space.regular_churn_bytes);
         }
         self.update_worker_gauges();
         self.update_recovery_gauges();

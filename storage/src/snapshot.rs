@@ -18,9 +18,10 @@ use crate::meta::format::{INDEX_KEY, UNTRUSTED_KEY};
 use crate::meta::{self, Batch, Engine, MetaError, Space};
 use hayloft_common::env::Env;
 use hayloft_proto_rpc::message::operate::SnapshotTaken;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Snapshots kept; older ones are removed when a new one is complete.
 const MAX_SNAPSHOTS: usize = 2;
@@ -53,6 +54,7 @@ pub struct Snapshots {
     roster: PathBuf,
     in_progress: tokio::sync::Mutex<()>,
     count: AtomicUsize,
+    bytes: AtomicU64,
 }
 
 impl Snapshots {
@@ -64,6 +66,7 @@ impl Snapshots {
             roster,
             in_progress: tokio::sync::Mutex::new(()),
             count: AtomicUsize::new(0),
+            bytes: AtomicU64::new(0),
         })
     }
 
@@ -139,7 +142,14 @@ impl Snapshots {
         }
         found.sort();
         self.count.store(found.len().min(MAX_SNAPSHOTS), Ordering::Relaxed);
+        let sizes = found.iter().rev().take(MAX_SNAPSHOTS).filter_map(|(_, path)| directory_size(path).ok());
+        self.bytes.store(sizes.sum(), Ordering::Relaxed);
         Ok(found)
+    }
+
+    /// As [`Self::count`], for their space.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// How many snapshots were kept at the last call of [`Self::complete`]. Does no I/O.
@@ -201,7 +211,9 @@ fn directory_size(path: &Path) -> std::io::Result<u64> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let meta = entry.metadata()?;
-        bytes += if meta.is_dir() { directory_size(&entry.path())? } else { meta.len() };
+        // The journal is a sparse file.
+        bytes +=
+            if meta.is_dir() { directory_size(&entry.path())? } else { meta.len().min(meta.blocks() * 512) };
     }
     Ok(bytes)
 }

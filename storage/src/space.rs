@@ -39,19 +39,25 @@ impl MetadataSpace {
 
     /// Queries the free space again.
     pub async fn refresh(&self, env: &Env) {
-        self.measure(env, 0).await;
+        self.measure(env, |_, _| {}).await;
     }
 
-    /// As [`Self::refresh`], and keeps space for the engine's `unflushed` bytes.
-    pub(crate) async fn measure(&self, env: &Env, unflushed: u64) {
+    /// As [`Self::refresh`]. `add_needs` completes the budget of the given file system, and may block.
+    pub(crate) async fn measure(
+        &self,
+        env: &Env,
+        add_needs: impl FnOnce(&Budget, Option<u64>) + Send + 'static,
+    ) {
         let Some(disk) = self.disk.clone() else { return };
-        match env.run_blocking(move || (disk.space(), disk.file_system().ok().flatten())).await {
-            Ok((Ok(space), file_system)) => {
-                let budget = Budget::new(reserve_of(space.total));
-                budget.set_unflushed(unflushed);
-                *self.last_measured.lock() = Some(Measurement { space, file_system, budget, claimed: 0 });
-            }
-            Ok((Err(error), _)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
+        let measured = env.run_blocking(move || {
+            let (space, file_system) = (disk.space()?, disk.file_system().ok().flatten());
+            let budget = Budget::new(reserve_of(space.total));
+            add_needs(&budget, file_system);
+            std::io::Result::Ok(Measurement { space, file_system, budget, claimed: 0 })
+        });
+        match measured.await {
+            Ok(Ok(measurement)) => *self.last_measured.lock() = Some(measurement),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
             Err(_) => {}
         }
     }
@@ -64,8 +70,10 @@ impl MetadataSpace {
             .is_some_and(|last| last.claimed > last.budget.floor(Priority::Deletion))
     }
 
-    pub(crate) fn file_system(&self) -> Option<u64> {
-        self.last_measured.lock().as_ref()?.file_system
+    /// The file system's ID, if known, and its current space. Blocks its thread.
+    pub(crate) fn file_system(&self) -> Option<(Option<u64>, Space)> {
+        let id = self.last_measured.lock().as_ref()?.file_system;
+        Some((id, self.disk.as_ref()?.space().ok()?))
     }
 
     /// Available and total bytes, if known.
@@ -78,13 +86,9 @@ impl MetadataSpace {
         self.last_measured.lock().as_ref().map(|last| (last.allowance(Priority::NewData), last.space.total))
     }
 
-    pub(crate) fn allows(&self, priority: Priority, bytes: u64) -> bool {
-        self.last_measured.lock().as_ref().is_none_or(|last| last.allowance(priority) > bytes)
-    }
-
     /// Whether a compaction may write this many bytes.
     pub fn has_free_space(&self, bytes: u64) -> bool {
-        self.allows(Priority::Compaction, bytes)
+        self.last_measured.lock().as_ref().is_none_or(|last| last.allowance(Priority::Compaction) > bytes)
     }
 
     /// Fails if the file system is too full even for deletions.
@@ -102,14 +106,11 @@ impl MetadataSpace {
         let text = if priority == Priority::Deletion {
             "no space: the disk of metadata_dir is too full even for deletions; move other files off it, or enlarge it"
         } else {
-            METADATA_DISK_FULL
+            "no space: the disk of metadata_dir is full; delete data, or see `hayloft status`"
         };
         Err(RpcError::remote(RemoteCode::NoSpace, text))
     }
 }
-
-pub(crate) const METADATA_DISK_FULL: &str =
-    "no space: the disk of metadata_dir is full; delete data, or see `hayloft status`";
 
 /// The bytes that only compaction and deletions may use on a file system of `total` bytes.
 pub fn reserve(total: u64) -> u64 {

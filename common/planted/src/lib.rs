@@ -155,6 +155,10 @@ pub enum PlantedBug {
     Dangerous,
     /// A K2V write that is delayed by a slow node is applied twice. The simulator plants this through its clients.
     WrittenTwice,
+    /// A full node refuses deletions like new data.
+    DeletionsNeedSpace,
+    /// A full node writes a fragment although a recovery point retains the whole copy.
+    TrimIgnoresPoints,
 }
 
 /// Released names of the simulator's bugs.

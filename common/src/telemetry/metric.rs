@@ -373,6 +373,9 @@ pub struct DiskMetrics {
     healthy: IntGaugeVec,
     disk_avail: IntGaugeVec,
     disk_total: IntGaugeVec,
+    account: IntGaugeVec,
+    full_in: IntGaugeVec,
+    regular_churn: IntGauge,
 }
 
 impl DiskMetrics {
@@ -387,7 +390,32 @@ impl DiskMetrics {
             healthy: by_path("hayloft_disk_healthy", "1 if the data disk accepts reads and writes")?,
             disk_avail: by_path("hayloft_disk_avail_bytes", "Bytes free on the data disk")?,
             disk_total: by_path("hayloft_disk_total_bytes", "Size of the data disk in bytes")?,
+            account: m.int_gauges(
+                "hayloft_space_bytes",
+                "The machine's space: live, retained, metadata, reclaimable, free, reserved and other",
+                &["kind"],
+            )?,
+            full_in: m.int_gauges(
+                "hayloft_space_full_in_seconds",
+                "Estimated time until the node is full; absent if that is over two weeks",
+                &[],
+            )?,
+            regular_churn: m.int_gauge(
+                "hayloft_recovery_regular_churn_bytes",
+                "The part of the recently retained bytes that was also deleted on the days before",
+            )?,
         })
+    }
+
+    pub fn set_space(&self, account: &[(&str, u64)], full_in_secs: Option<u64>, regular_churn: u64) {
+        for (kind, bytes) in account {
+            self.account.with_label_values(&[kind]).set(as_gauge(*bytes));
+        }
+        match full_in_secs {
+            Some(secs) => self.full_in.with_label_values::<&str>(&[]).set(as_gauge(secs)),
+            None => self.full_in.reset(),
+        }
+        self.regular_churn.set(as_gauge(regular_churn));
     }
 
     /// Sets the free and total bytes of `volume` (`data` or `metadata`).
@@ -434,6 +462,8 @@ pub struct ClusterMetrics {
     pub capacity_bytes: IntGauge,
     /// A vector without labels, so that the series is absent until the buckets have been counted.
     pub stored_bytes: IntGaugeVec,
+    pub locked_bytes: IntGaugeVec,
+    pub upload_bytes: IntGaugeVec,
     pub refilling_nodes: IntGauge,
     pub failed_links: IntGauge,
     pub key_generation: IntGauge,
@@ -477,6 +507,8 @@ impl ClusterMetrics {
             )?,
             free_bytes: m.int_gauge("hayloft_cluster_free_bytes", "Usable free bytes under the layout")?,
             capacity_bytes: m.int_gauge("hayloft_cluster_capacity_bytes", "Usable bytes under the layout")?,
+            locked_bytes: m.int_gauges("hayloft_cluster_locked_bytes", "The part of the stored bytes under retention or a legal hold", &[])?,
+            upload_bytes: m.int_gauges("hayloft_cluster_upload_bytes", "Bytes of unfinished multipart uploads", &[])?,
             stored_bytes: m.int_gauges(
                 "hayloft_cluster_stored_bytes",
                 "Bytes of all objects; counted at most once a minute, and only while scraped",

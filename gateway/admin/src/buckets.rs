@@ -54,24 +54,29 @@ impl Admin {
         let mut sizes = Vec::new();
         if call.flag("sizes") {
             for batch in buckets.chunks(FAN_OUT) {
-                let counted = batch.iter().map(|row| self.gateway.control.counters(row));
-                sizes.extend(futures::future::try_join_all(counted).await?);
+                sizes.extend(
+                    futures::future::try_join_all(batch.iter().map(|row| self.bucket_size(row))).await?,
+                );
             }
         }
-        let size = |i: usize, row: &BucketRow| {
-            let BucketCounters { objects, bytes, .. } = *sizes.get(i)?;
-            Some(BucketSize { objects, bytes, quotas: quotas_to_api(row) })
-        };
         let mut settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
             id: row.id,
             created: date::iso(row.created_ms),
             global_aliases: row.names(),
             local_aliases: keys.iter().flat_map(|key| local_aliases(key, row.id)).collect(),
-            size: size(i, row),
+            size: sizes.get(i).copied(),
             access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
         });
         Ok(items.collect())
+    }
+
+    async fn bucket_size(&self, row: &BucketRow) -> AdminResult<BucketSize> {
+        let (usage, items) =
+            futures::join!(self.monitor.bucket_usage(row), self.gateway.control.item_totals(row.id));
+        let (BucketCounters { objects, bytes, part_bytes, .. }, locked_bytes) = usage?;
+        let (upload_bytes, item_bytes) = (Some(part_bytes), items.map(|items| items.bytes));
+        Ok(BucketSize { objects, bytes, quotas: quotas_to_api(row), locked_bytes, upload_bytes, item_bytes })
     }
 
     pub(super) async fn list_buckets_info(&self, call: &Call) -> AdminResult<Vec<BucketInfo>> {

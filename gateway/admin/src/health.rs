@@ -12,6 +12,7 @@ mod feeds;
 mod gauges;
 mod hosts;
 mod links;
+mod locked;
 #[cfg(test)]
 mod machine_tests;
 mod model;
@@ -27,6 +28,7 @@ mod routes;
 #[cfg(test)]
 mod share_tests;
 mod shares;
+mod space;
 mod spool;
 mod spool_trend;
 mod survey;
@@ -51,6 +53,7 @@ pub(super) use {
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     routes::{bridged_routes, has_open_port},
+    space::{forecasts, has_forecast},
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed},
     warnings::layout_warnings,

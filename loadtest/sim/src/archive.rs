@@ -92,7 +92,7 @@ impl BucketClient {
         .await
     }
 
-    async fn set(&self, setting: u16, document: Option<serde_json::Value>) -> Result<(), Failure> {
+    pub(super) async fn set(&self, setting: u16, document: Option<serde_json::Value>) -> Result<(), Failure> {
         let document = document.map(|document| document.to_string().into_bytes());
         self.call(("configure", ""), |_, gateway, bucket| async move {
             gateway.control.set_setting(bucket.id(), setting, document).await

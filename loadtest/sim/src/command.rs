@@ -19,7 +19,8 @@ use std::time::Duration;
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// Name prefixes of the counters that count simulator events instead of client requests. These counters show whether a feature was exercised.
-const EVENT_PREFIXES: [&str; 6] = ["lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
+const EVENT_PREFIXES: [&str; 7] =
+    ["space: ", "lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
     EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
@@ -64,6 +65,12 @@ pub struct SimArgs {
     /// How the first layout stores blocks; drawn from the seed if not given.
     #[arg(long)]
     redundancy: Option<Redundancy>,
+    /// The replication factor, without erasure coding, a witness or accidents; drawn from the seed if not given.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+    copies: Option<u8>,
+    /// Fill the disks or the hosts' limits, and free them again; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    fill: Option<bool>,
     /// End with operator mistakes and machine failures; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     accidents: Option<bool>,
@@ -77,7 +84,7 @@ pub struct SimArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     points: Option<bool>,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "archive", "commands", "points", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "copies", "fill", "accidents", "archive", "commands", "points", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -146,6 +153,8 @@ impl SimArgs {
             archive: self.archive.unwrap_or(drawn.archive),
             commands: self.commands.unwrap_or(drawn.commands),
             points: self.points.unwrap_or(drawn.points),
+            copies: self.copies.map(usize::from).or(drawn.copies),
+            fill: self.fill.unwrap_or(drawn.fill),
             shares: self.shares,
             large: self.large,
             feed: self.feed,

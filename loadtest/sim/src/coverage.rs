@@ -27,6 +27,8 @@ impl Options {
             archive: random.random_bool(0.3),
             commands: random.random_bool(0.4),
             points: random.random_bool(0.5),
+            copies: Some(random.random_range(1..=3)),
+            fill: random.random_bool(0.3),
             ..Self::default()
         }
     }
@@ -36,7 +38,14 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
     let knobs = Knobs::draw(options);
     let choices = [
         ("workload", name_of(&options.workload())),
-        ("redundancy", name_of(&knobs.redundancy)),
+        (
+            "redundancy",
+            if knobs.copies < 3 {
+                format!("{} of 3 copies", knobs.copies)
+            } else {
+                name_of(&knobs.redundancy)
+            },
+        ),
         ("members", name_of(&knobs.members.kind)),
         ("encryption", name_of(&knobs.encryption.mode)),
         ("dishonest", name_of(&knobs.encryption.dishonesty)),
@@ -44,6 +53,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
     let switches = [
         ("k2v", options.k2v),
         ("accidents", options.accidents),
+        ("full disks", options.fill),
         ("archive", options.archive),
         ("commands", options.commands),
         ("recovery points", options.points),

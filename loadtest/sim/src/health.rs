@@ -48,7 +48,8 @@ pub(super) async fn check(ctx: &SimContext) {
     let (zone, other_zones): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
     // Do not destroy metadata if blocks may be corrupt. Undetected corruption is already a lost copy, which the status cannot report.
-    let is_intact = !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
+    let is_intact =
+        world.knobs.copies == 3 && !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
     let loses_metadata = any(&other_zones).filter(|_| is_intact && random.random_bool(0.5));
     let gateway = random.random_range(0..world.knobs.gateways.len());
     let failed =

@@ -5,11 +5,12 @@
 //! listings match the set of objects; conditional and plain writes of one object are linearizable; versions exist until they are deleted; nodes
 //! restart after every crash; and once all faults are healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip
 //! and layouts (`lies`), secrecy, key changes and forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses
-//! (`shares`), and recovery points (`points`). Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
+//! (`shares`), recovery points (`points`), and full disks (`space`).
+//! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! Module layers, lowest first: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness
 //! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v` ← `workload transfers contend keep settle health encryption
-//! feed` ← `shares` ← `accidents points` ← `run` ← `meta scale` ← `command`.
+//! feed` ← `shares` ← `accidents points space` ← `run` ← `meta scale` ← `command`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
@@ -73,6 +74,7 @@ mod shares;
 mod single_block;
 #[cfg(test)]
 mod snapshots;
+mod space;
 #[cfg(test)]
 mod sparse;
 #[cfg(test)]

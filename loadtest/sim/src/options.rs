@@ -111,6 +111,7 @@ pub(super) enum Needs {
     Shares,
     LargeCluster,
     Points,
+    FullDisks,
     /// A node lies about membership in a cluster that requires signatures.
     Lies,
 }
@@ -149,6 +150,7 @@ impl Needs {
             Bug::LayoutUnsigned | Bug::LayoutReplayed | Bug::GossipUnsigned | Bug::StagedUnsigned => {
                 Self::Lies
             }
+            Bug::DeletionsNeedSpace | Bug::TrimIgnoresPoints => Self::FullDisks,
             Bug::WrittenTwice => Self::K2v,
             _ => Self::Nothing,
         }
@@ -198,6 +200,10 @@ pub struct Options {
     /// Also runs clients of the K2V key-value API.
     pub k2v: bool,
     pub redundancy: Redundancy,
+    /// The replication factor; three if not given.
+    pub copies: Option<usize>,
+    /// The nodes' disks or their hosts' limits are filled, and freed again.
+    pub fill: bool,
     /// The run ends with operator mistakes and machine failures, instead of the loss of one zone.
     pub accidents: bool,
     /// A further client uses retention, snapshots and lifecycle rules, and deletes buckets.
@@ -250,6 +256,8 @@ impl Options {
             ("commands", flag(is_ordinary_run.then_some(self.commands))),
             ("points", flag(is_ordinary_run.then_some(self.points))),
             ("accidents", flag(is_ordinary_run.then_some(self.accidents))),
+            ("copies", number(is_ordinary_run.then(|| self.copies() as u64))),
+            ("fill", flag(is_ordinary_run.then_some(self.fill))),
             ("feed", flag(self.feed)),
             ("members", self.members.as_ref().map(name_of)),
             ("nat", flag(self.nat)),
@@ -277,6 +285,19 @@ impl Options {
 
     pub(super) fn has_points(&self) -> bool {
         self.points || self.bug_needs(Needs::Points)
+    }
+
+    /// Erasure coding, witnesses, dishonest nodes, large clusters and accidents all start from three copies.
+    pub(super) fn copies(&self) -> usize {
+        let needs_three = self.redundancy != Redundancy::Copies
+            || self.accidents
+            || self.is_large()
+            || self.dishonest.is_some_and(|kind| kind != Dishonesty::Off);
+        self.copies.filter(|_| !needs_three).unwrap_or(3)
+    }
+
+    pub(super) fn fills(&self) -> bool {
+        self.fill || self.bug_needs(Needs::FullDisks)
     }
 
     pub(super) fn is_large(&self) -> bool {

@@ -13,7 +13,7 @@ use super::report::Report;
 use super::world::{HostStatus, RunningGateway, World};
 use super::{
     accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points, probe,
-    row_monitor, settle, shares, transfers, workload,
+    row_monitor, settle, shares, space, transfers, workload,
 };
 use futures::future::OptionFuture;
 use hayloft_common::crypt;
@@ -111,6 +111,9 @@ async fn run_default_scenario(ctx: &SimContext, cas_history: &CasHistory, option
     OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
     members::check_roles(ctx).await;
     encryption::check_run(ctx, crypt::ledger::finish());
+    if options.fills() && ctx.world.violations().is_empty() {
+        Box::pin(space::check(ctx, points.is_none())).await;
+    }
     if options.accidents {
         Box::pin(accidents::check(ctx, replica)).await;
     } else {
@@ -206,8 +209,8 @@ async fn rounds(
     }
     let mut followers: Vec<k2v::Follower> =
         items.iter().flat_map(|items| (0..FOLLOWERS).map(|n| k2v::Follower::new(items, n))).collect();
-    // With three copies and a write quorum of two, only one node may lose data at a time.
-    let ledger = Ledger::new(1);
+    // With three copies and a write quorum of two, only one node may lose data at a time. With fewer, a read may rely on any one node.
+    let ledger = Ledger::new(usize::from(world.knobs.copies == 3));
     world.tester.spawn("network digest", log_digests(world.clone()));
     members::start(ctx);
     for round in 1..=world.knobs.rounds {

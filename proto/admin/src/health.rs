@@ -1,6 +1,6 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
-use super::{BucketFeed, EncryptionStatus, RecoverySummary};
+use super::{BucketFeed, EncryptionStatus, RecoverySummary, SpaceAccount, SpaceForecast};
 use hayloft_common::id::NodeId;
 pub use hayloft_proto_rpc::message::membership::HostingSummary;
 use schemars::JsonSchema;
@@ -150,6 +150,7 @@ pub struct Redundancy {
 #[serde(rename_all = "camelCase")]
 pub struct Capacity {
     /// Bytes that can be added in the standard class before the first node fills its disks or reaches its capacity in the layout.
+    /// A capacity that a node has outgrown is ignored, because it does not stop writes.
     pub free_bytes: u64,
     pub total_bytes: u64,
     /// The name of the node that fills first.
@@ -178,6 +179,9 @@ pub struct StoredData {
     pub bytes: u64,
     /// Bytes in incomplete multipart uploads.
     pub upload_bytes: u64,
+    /// The part of `bytes` under retention or a legal hold. Absent until it has been counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked_bytes: Option<u64>,
 }
 
 /// The state of a storage node, which determines whether it counts as a serving copy.
@@ -218,6 +222,12 @@ pub struct NodeHealth {
     /// Present if the node answers, and its host has set a limit or wants to leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosting: Option<HostingSummary>,
+    /// Absent if the node does not answer, or runs a release up to 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<SpaceAccount>,
+    /// Present if the node is expected to be full within two weeks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<SpaceForecast>,
 }
 
 /// A node's fragments, and the whole copies that it has yet to trim.

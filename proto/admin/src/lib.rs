@@ -35,7 +35,7 @@ pub use event::*;
 pub use feed::*;
 use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::schema::StorageClass;
-pub use hayloft_proto_rpc::resources::{Disk, TransferRate};
+pub use hayloft_proto_rpc::resources::{Disk, SpaceAccount, SpaceForecast, TransferRate};
 pub use health::*;
 pub use layout::*;
 pub use object::*;
@@ -406,10 +406,20 @@ pub struct BucketListItem {
 
 /// A bucket's usage and quotas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct BucketSize {
     pub objects: u64,
     pub bytes: u64,
     pub quotas: Quotas,
+    /// The part of `bytes` under retention or a legal hold. Absent until it has been counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked_bytes: Option<u64>,
+    /// The parts of unfinished uploads. Absent up to release 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upload_bytes: Option<u64>,
+    /// The values of K2V items. Absent if too few nodes answered in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item_bytes: Option<u64>,
 }
 
 /// A bucket name that only one key can use.

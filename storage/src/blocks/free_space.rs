@@ -18,13 +18,29 @@ impl BlockStore {
         Ok(self.volume_of(disk)?.budget.clone())
     }
 
-    /// See [`Budget::set_unflushed`].
-    pub(crate) fn set_unflushed(&self, file_system: u64, bytes: u64) {
-        for volume in self.0.disks.read().volumes.values() {
-            if volume.file_system == Some(file_system) {
-                volume.budget.set_unflushed(bytes);
-            }
-        }
+    /// The budgets of the data disks on a file system.
+    pub(crate) fn budgets_on(&self, file_system: Option<u64>) -> Vec<Arc<Budget>> {
+        let disks = self.0.disks.read();
+        let shared = disks
+            .volumes
+            .values()
+            .filter(|volume| file_system.is_some() && volume.file_system == file_system);
+        shared.map(|volume| volume.budget.clone()).collect()
+    }
+
+    /// The ID of a disk's file system, if known, and its unused bytes as of the last check.
+    pub(crate) fn file_system(&self, disk: DiskId) -> (Option<u64>, u64) {
+        self.volume_of(disk).map_or((None, 0), |volume| (volume.file_system, volume.free_bytes.load(Relaxed)))
+    }
+
+    /// The bytes that new data may use on this disk and within the host's limit, as of the last check.
+    pub(crate) fn allowance(&self, disk: DiskId) -> u64 {
+        let on_disk = self.volume_of(disk).map_or(0, |volume| volume.available());
+        on_disk.min(self.space_limit().free().unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn reclaimable_bytes(&self, disk: DiskId) -> u64 {
+        self.volume_of(disk).map_or(0, |volume| volume.usage.lock().reclaimable_bytes())
     }
 
     /// The bytes that a compaction may copy on this disk, as of its last check.
@@ -40,6 +56,10 @@ impl BlockStore {
     /// Records that this node may have missed a write. Polling the disks would overlook a short period without space.
     pub(crate) fn record_refusal(&self) {
         self.0.has_refused.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_refused(&self) -> bool {
+        self.0.has_refused.load(Relaxed)
     }
 
     pub(crate) fn take_refusal(&self) -> bool {

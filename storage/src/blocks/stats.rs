@@ -47,7 +47,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         weight: volume.capacity.unwrap_or(space.total),
         blocks: usage.blocks(),
         live_bytes: usage.live_bytes(),
-        dead_bytes: usage.allocated_bytes().saturating_sub(usage.live_bytes() + usage.retained_bytes()),
+        dead_bytes: usage.reclaimable_bytes(),
         retained_bytes: usage.retained_bytes(),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
         health,

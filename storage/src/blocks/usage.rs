@@ -170,6 +170,10 @@ impl Usage {
         clamp_to_zero(self.plain.bytes) + self.total.file_bytes - self.total.hole_bytes.min(dead)
     }
 
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        self.allocated_bytes().saturating_sub(self.live_bytes() + self.retained_bytes())
+    }
+
     pub(super) fn segments(&self) -> BTreeMap<u32, SegmentUsage> {
         let usage = |segment: &Segment| SegmentUsage {
             file_bytes: segment.file_bytes,

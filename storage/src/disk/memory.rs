@@ -177,6 +177,18 @@ impl MemoryDisk {
         self.state.lock().capacity = bytes;
     }
 
+    /// Sets the space that files outside this directory take, such as the metadata. Returns whether they fit.
+    pub fn set_other_bytes(&self, bytes: u64) -> bool {
+        let mut state = self.state.lock();
+        state.other_bytes = bytes;
+        state.used() + bytes <= state.capacity
+    }
+
+    /// Sets the ID of its file system. All disks begin with the same.
+    pub fn set_file_system(&self, id: u64) {
+        self.state.lock().file_system = id;
+    }
+
     /// Sets whether the disk reports that it benefits from preallocation.
     pub fn set_preallocation(&self, is_enabled: bool) {
         self.state.lock().preallocates = is_enabled;
@@ -397,7 +409,7 @@ impl Disk for MemoryDisk {
     fn space(&self) -> io::Result<Space> {
         let mut state = self.state.lock();
         state.begin_operation()?;
-        Ok(Space { total: state.capacity, available: state.capacity.saturating_sub(state.used()) })
+        Ok(Space { total: state.capacity, available: state.available() })
     }
 
     fn wants_preallocation(&self) -> bool {
@@ -438,8 +450,7 @@ impl DiskFile for MemoryFile {
         let mut state = self.state.lock();
         state.begin_mutation()?;
         // Computing usage is slow, so a disk with the default capacity is treated as never full.
-        let free_space =
-            if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
+        let free_space = if state.capacity < UNBOUNDED { state.available() } else { UNBOUNDED };
         let inode = self.inode(&mut state)?;
         let offset = offset as usize;
         let growth = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;

@@ -3,14 +3,15 @@
 use super::drain;
 use super::state::{cluster_state, connections};
 use super::status::{ClusterState, HostStatus, LeaveProgress, SpaceUsage, Traffic};
-use crate::blocks::{BlockStore, SpaceLimit};
+use crate::account;
+use crate::blocks::{BlockError, BlockStore, SpaceLimit};
 use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::workers::Background;
 use hayloft_common::config::ConfigError;
 use hayloft_common::config::hosting::HostSettings;
 use hayloft_common::env::Env;
 use hayloft_proto_rpc::error::RpcError;
-use hayloft_proto_rpc::message::membership::LimitedRate;
+use hayloft_proto_rpc::message::membership::{LimitedRate, SpaceReport};
 use hayloft_proto_rpc::resources::{Disk, TransferRate};
 use parking_lot::Mutex;
 use std::path::PathBuf;
@@ -91,22 +92,34 @@ impl Machine {
                 "the host's settings changed"
             );
         }
-        let metadata_bytes = nodes.iter().map(|node| metadata_bytes(node)).sum();
-        let stores = || nodes.iter().map(|background| &background.node.blocks.store);
-        let blocks = stores().map(BlockStore::file_bytes).sum();
-        self.space_limit.update(settings.capacity, blocks, metadata_bytes);
+        let space = apply_limit(&self.space_limit, settings.capacity, &nodes);
         for node in &nodes {
             let mut host = node.host.lock();
             (host.nodes, host.is_leaving) = (nodes.len() as u64, settings.leaving);
             host.is_reported &= settings.leaving;
         }
-        let space = SpaceUsage {
-            limit_bytes: settings.capacity,
-            used_bytes: blocks + metadata_bytes,
-            metadata_bytes,
-            retained_bytes: stores().map(BlockStore::retained_bytes).sum(),
-        };
         *self.applied.lock() = Applied { settings, file_error, space };
+    }
+
+    /// The first node's report, with the account of the whole machine and the earliest forecast of its nodes.
+    pub(crate) async fn space(&self) -> Result<SpaceReport, RpcError> {
+        let (nodes, mut measured) = (self.nodes.lock().clone(), Vec::new());
+        for background in nodes {
+            let disks = background.node.blocks.store.stats().await?;
+            measured.push((background, disks));
+        }
+        let report = self.env.run_blocking(move || {
+            let reports: Vec<_> = measured.iter().map(account::report).collect();
+            SpaceReport {
+                account: account::account(&measured),
+                forecast: reports
+                    .iter()
+                    .filter_map(|report| report.forecast)
+                    .min_by_key(|forecast| forecast.full_in_secs),
+                ..reports.first().copied().unwrap_or_default()
+            }
+        });
+        Ok(report.await.map_err(|_| BlockError::Stopping)?)
     }
 
     /// The state of the machine, after applying the file. `first` is the node that listens on the machine's ports.
@@ -116,7 +129,7 @@ impl Machine {
         let (mut state, mut leave_progress, mut disks) =
             (ClusterState::Healthy, LeaveProgress::SafeToWipe, Vec::new());
         for background in &nodes {
-            let node_state = cluster_state(&background.node);
+            let node_state = cluster_state(background);
             state = state.min(node_state);
             leave_progress = leave_progress.min(drain::progress(background, node_state).await?);
             disks.extend(background.node.blocks.store.stats().await?);
@@ -134,6 +147,7 @@ impl Machine {
             name: first.node.name_of(first.node.id),
             state,
             space: applied.space,
+            account: Some(self.space().await?.account),
             traffic: Traffic { upload: rate(bandwidth.upload), download: rate(bandwidth.download) },
             disks: disks.collect(),
             connections: connections(first, state),
@@ -142,6 +156,20 @@ impl Machine {
             recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),
             file_error: applied.file_error,
         })
+    }
+}
+
+/// Sets the limit that these nodes share, and measures what counts against it. Blocks its thread.
+pub fn apply_limit(limit: &SpaceLimit, limit_bytes: Option<u64>, nodes: &[Arc<Background>]) -> SpaceUsage {
+    let metadata_bytes = nodes.iter().map(|node| metadata_bytes(node)).sum();
+    let stores = || nodes.iter().map(|background| &background.node.blocks.store);
+    let blocks = stores().map(BlockStore::file_bytes).sum();
+    limit.update(limit_bytes, blocks, metadata_bytes);
+    SpaceUsage {
+        limit_bytes,
+        used_bytes: blocks + metadata_bytes,
+        metadata_bytes,
+        retained_bytes: stores().map(BlockStore::retained_bytes).sum(),
     }
 }
 

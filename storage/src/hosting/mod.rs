@@ -8,4 +8,5 @@ mod state;
 pub mod status;
 
 pub(crate) use machine::Machine;
+pub use machine::apply_limit;
 pub(crate) use state::cluster_state;

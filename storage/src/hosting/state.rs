@@ -1,7 +1,7 @@
 //! A node's view of its own membership and connections.
 
 use super::status::{ClusterState, PeerConnection};
-use crate::node::{Control, Node};
+use crate::node::Control;
 use crate::workers::Background;
 use hayloft_common::id::NodeId;
 use hayloft_proto_rpc::error::Refusal;
@@ -20,8 +20,8 @@ fn peers(control: &Control) -> BTreeSet<NodeId> {
         .collect()
 }
 
-pub(crate) fn cluster_state(node: &Node) -> ClusterState {
-    let control = &node.control;
+pub(crate) fn cluster_state(background: &Background) -> ClusterState {
+    let (node, control) = (&background.node, &background.node.control);
     let (layout, pool) = (control.cluster.layout(), control.cluster.pool());
     // A peer counts as connected only after a gossip exchange of addresses, because `hayloft join` may close its tunnel as soon as one is connected.
     let gossiped: BTreeSet<NodeId> = control.membership.peers().into_iter().map(|info| info.id).collect();
@@ -42,7 +42,7 @@ pub(crate) fn cluster_state(node: &Node) -> ClusterState {
         ClusterState::Unassigned
     } else if node.blocks.store.space_limit().is_reached() {
         ClusterState::Full
-    } else if is_behind || !control.not_serving().is_empty() {
+    } else if is_behind || background.has_missed_writes() || !control.not_serving().is_empty() {
         ClusterState::Refilling
     } else if connected.iter().any(|id| control.membership.one_way(*id) == Some(Direction::Outbound)) {
         ClusterState::Unreachable

@@ -1,6 +1,6 @@
 //! The JSON of a storage daemon's `/status`, which `hayloft status` shows on a machine without a gateway.
 
-use hayloft_proto_rpc::resources::{Disk, TransferRate};
+use hayloft_proto_rpc::resources::{Disk, SpaceAccount, TransferRate};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -9,6 +9,9 @@ pub struct HostStatus {
     pub name: String,
     pub state: ClusterState,
     pub space: SpaceUsage,
+    /// Absent up to release 0.4.
+    #[serde(default)]
+    pub account: Option<SpaceAccount>,
     pub traffic: Traffic,
     pub disks: Vec<Disk>,
     pub connections: Vec<PeerConnection>,

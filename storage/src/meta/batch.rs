@@ -86,6 +86,11 @@ impl Batch {
         self.ops.values().map(BTreeMap::len).sum()
     }
 
+    /// As [`Batch::len`], for each keyspace that it changes.
+    pub(crate) fn len_by_space(&self) -> impl Iterator<Item = (Space, usize)> {
+        self.ops.iter().map(|(space, ops)| (*space, ops.len()))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }

@@ -52,6 +52,9 @@ const MIN_JOURNAL: u64 = 64 << 20;
 pub struct FjallEngine {
     db: Database,
     spaces: Arc<Vec<Keyspace>>,
+    path: PathBuf,
+    /// The journals' space at a sequence number and a journal count. It is cached so that an idle disk is not woken.
+    allocated_journals: Mutex<((u64, usize), u64)>,
     files: HeldFiles,
     /// Each keyspace's blob sizes at its last compaction.
     blobs_at_compaction: Vec<Mutex<Blobs>>,
@@ -133,6 +136,8 @@ impl FjallEngine {
         Ok(Self {
             db,
             spaces: Arc::new(spaces),
+            path: config.path.clone(),
+            allocated_journals: Mutex::default(),
             files: HeldFiles::default(),
             blobs_at_compaction,
             created,
@@ -294,6 +299,19 @@ impl Engine for FjallEngine {
 
     fn unflushed_bytes(&self) -> u64 {
         self.db.write_buffer_size()
+    }
+
+    fn compaction_bytes(&self, space: Space) -> u64 {
+        upkeep::compaction_bytes(self.space(space))
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        let state = (self.db.seqno(), self.db.journal_count());
+        let mut journals = self.allocated_journals.lock();
+        if journals.0 != state {
+            *journals = (state, journals::allocated_bytes(&self.path));
+        }
+        journals.1 + self.spaces.iter().map(Keyspace::disk_space).sum::<u64>()
     }
 
     fn is_poisoned(&self) -> bool {

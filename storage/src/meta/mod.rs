@@ -158,6 +158,20 @@ pub trait Engine: View + 'static {
         0
     }
 
+    /// The most free space that a compaction of this keyspace needs.
+    fn compaction_bytes(&self, _space: Space) -> u64 {
+        0
+    }
+
+    fn largest_compaction(&self) -> u64 {
+        Space::ALL.into_iter().map(|space| self.compaction_bytes(space)).max().unwrap_or(0)
+    }
+
+    /// The space that the engine's files take on the disk.
+    fn allocated_bytes(&self) -> u64 {
+        self.stats().bytes()
+    }
+
     /// Whether writes are disabled after an earlier failure.
     fn is_poisoned(&self) -> bool;
 }

@@ -2,23 +2,34 @@
 
 use super::Node;
 use crate::blocks::BlockError;
-use crate::budget::Priority;
+use crate::budget::{Budget, Priority, total_bytes};
+use hayloft_common::planted::PlantedBug;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::table::RowBytes;
 
 impl Node {
-    /// Measures the metadata's file system, and tells the data disks on it how much the engine has yet to write there.
+    /// Measures the metadata's file system. The engine and the data disks on it learn what the other needs.
     pub(crate) async fn measure_space(&self) {
-        let (space, unflushed) = (&self.rows.metadata_space, self.rows.engine.unflushed_bytes());
-        space.measure(&self.env, unflushed).await;
-        if let Some(file_system) = space.file_system() {
-            self.blocks.store.set_unflushed(file_system, unflushed);
-        }
+        let (engine, store) = (self.rows.engine.clone(), self.blocks.store.clone());
+        let add_needs = move |budget: &Budget, file_system| {
+            let (unflushed, compaction) = (engine.unflushed_bytes(), engine.largest_compaction());
+            let shared = store.budgets_on(file_system);
+            for budget in shared.iter().map(|shared| &**shared).chain([budget]) {
+                budget.set_engine(unflushed, compaction);
+            }
+            budget.set_mirror(shared.iter().map(|shared| shared.mirror()).max().unwrap_or(0));
+        };
+        self.rows.metadata_space.measure(&self.env, add_needs).await;
     }
 
     /// Counts rows of this size against the free space and the host's limit, or refuses them.
     pub(crate) async fn claim_space(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
         let (space, store) = (&self.rows.metadata_space, &self.blocks.store);
+        let priority = if self.control.planted.has(PlantedBug::DeletionsNeedSpace) {
+            Priority::NewData
+        } else {
+            priority
+        };
         if space.is_outdated() {
             self.measure_space().await;
         }
@@ -64,17 +75,19 @@ impl Node {
         Ok((admitted, refusal))
     }
 
+    /// The bytes that new rows may still use.
+    pub(crate) fn metadata_allowance(&self) -> u64 {
+        let on_disk = self.rows.metadata_space.usable_and_total().map_or(u64::MAX, |(usable, _)| usable);
+        on_disk.min(self.blocks.store.space_limit().free().unwrap_or(u64::MAX))
+    }
+
     /// Returns true once after each period in which this node was full or had no writable disk. It may have missed writes, so it must catch up.
     pub(crate) fn has_become_writable(&self) -> bool {
         let store = &self.blocks.store;
-        if store.accepts_new_blocks() && self.rows.metadata_space.allows(Priority::NewData, 0) {
+        if store.accepts_new_blocks() && self.metadata_allowance() > 0 {
             return store.take_refusal();
         }
         store.record_refusal();
         false
     }
-}
-
-fn total_bytes(rows: &[RowBytes]) -> u64 {
-    rows.iter().map(|row| row.bytes.len() as u64).sum()
 }

@@ -16,6 +16,7 @@ pub(crate) use blocks::{copy_at, indexed_location, retained_at};
 pub use control::Control;
 pub use rows::{DataPlane, Rows};
 pub use shares::Holding;
+pub(crate) use shares::SPOOL_OF_WITNESS;
 pub(crate) use staged::StagedRow;
 pub use staged::StagedRows;
 

@@ -17,6 +17,9 @@ use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::block::Spool;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The beginning of the error of a full spool.
+pub(crate) const SPOOL_OF_WITNESS: &str = "the spool of witness";
+
 /// A node's actual and target share of a referenced block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
@@ -123,7 +126,7 @@ impl Node {
             format!("{} is down", down.join(" and "))
         };
         let text = format!(
-            "the spool of witness {} is full ({used} of {limit} bytes), and {cause}; bring that node back, or enlarge the spool with \
+            "{SPOOL_OF_WITNESS} {} is full ({used} of {limit} bytes), and {cause}; bring that node back, or enlarge the spool with \
              `hayloft layout assign {} --witness SIZE`",
             self.name_of(self.id),
             self.id.short()

@@ -149,12 +149,21 @@ impl Catalog {
             .is_some_and(|newest| newest.runs.iter().any(|run| run.has_data && !earlier.contains(run)))
     }
 
-    /// The next runs to merge, and whether they include the oldest run. A recovery point's last run is never merged with later runs, so that the
-    /// point keeps sharing its files with later states.
+    fn is_last_of_point(&self, run: &RunInfo) -> bool {
+        self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run))
+    }
+
+    /// The newest state's runs, in groups that may be merged. A recovery point's last run is never merged with later runs, so that the point keeps
+    /// sharing its files with later states.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &[RunInfo]> {
+        self.newest()
+            .into_iter()
+            .flat_map(|state| state.runs.split_inclusive(|run| self.is_last_of_point(run)))
+    }
+
+    /// The next runs to merge, and whether they include the oldest run.
     pub(super) fn next_merge(&self, max_bytes: u64) -> Option<(Vec<RunInfo>, bool)> {
-        let is_last_of_point =
-            |run: &RunInfo| self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run));
-        for (group_index, group) in self.newest()?.runs.split_inclusive(is_last_of_point).enumerate() {
+        for (group_index, group) in self.groups().enumerate() {
             for (index, run) in group[..group.len() - 1].iter().enumerate() {
                 let later = &group[index + 1..];
                 let entries: u64 = later.iter().map(|run| run.entries).sum();
@@ -164,7 +173,7 @@ impl Catalog {
                     entries + later.iter().map(|run| run.deletions).sum::<u64>() >= run.entries
                 } else {
                     entries >= MERGE_RATIO * run.entries
-                        || group_index > 0 && group.last().is_some_and(is_last_of_point)
+                        || group_index > 0 && group.last().is_some_and(|run| self.is_last_of_point(run))
                 };
                 if is_due && group[index..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
                     return Some((group[index..].to_vec(), is_oldest));

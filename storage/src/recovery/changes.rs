@@ -6,6 +6,7 @@ use crate::rounds::ROUND_PREFIX;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// The buffer is flushed without further delay once it reaches this size.
@@ -46,6 +47,8 @@ pub struct RecordingEngine {
     /// Held during a commit, so that changes are recorded in commit order.
     committing: Mutex<()>,
     changes: Mutex<Changes>,
+    /// The number of keys written or deleted in each keyspace since the start.
+    writes: [AtomicU64; Space::COUNT],
     pub(super) filled: Notify,
 }
 
@@ -55,12 +58,17 @@ impl RecordingEngine {
             inner,
             committing: Mutex::default(),
             changes: Mutex::default(),
+            writes: Default::default(),
             filled: Notify::new(),
         })
     }
 
     pub(super) fn has_changes(&self) -> bool {
         self.changes.lock().is_significant
+    }
+
+    pub(super) fn writes_to(&self, space: Space) -> u64 {
+        self.writes[space.index()].load(Ordering::Relaxed)
     }
 
     pub(super) fn is_filled(&self) -> bool {
@@ -75,6 +83,9 @@ impl RecordingEngine {
     }
 
     fn commit_locked(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
+        for (space, count) in batch.len_by_space() {
+            self.writes[space.index()].fetch_add(count as u64, Ordering::Relaxed);
+        }
         let was_filled = self.is_filled();
         // Recording before the commit is safe: if it fails, all later commits fail too, so `take_changes` never returns these changes.
         self.changes.lock().record(&batch);
@@ -136,7 +147,16 @@ impl Engine for RecordingEngine {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.inner.unflushed_bytes()
+        // The changes will enlarge both the mirror and its working space.
+        self.inner.unflushed_bytes() + 2 * self.changes.lock().bytes.min(MAX_BYTES) as u64
+    }
+
+    fn compaction_bytes(&self, space: Space) -> u64 {
+        self.inner.compaction_bytes(space)
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        self.inner.allocated_bytes()
     }
 
     fn is_poisoned(&self) -> bool {

@@ -10,7 +10,7 @@ use super::changes::{Changes, MAX_BYTES};
 use super::error::RecoveryError;
 use super::run::RunWriter;
 use super::view::{Merged, OpenRuns};
-use crate::budget::{Budget, Priority};
+use crate::budget::{Budget, Priority, is_worth_compacting};
 use crate::disk::Disk;
 use crate::meta::{FullScan, KeyRange, Snapshot};
 use arc_swap::ArcSwap;
@@ -100,6 +100,14 @@ pub(super) struct DiskCopy {
     catalog: ArcSwap<Catalog>,
     /// Held while the catalog changes. The value is the run that a merge is writing, which no catalog lists yet.
     writing: Mutex<Option<u64>>,
+    /// The last urgent merge, unless it has succeeded.
+    failed_merge: Mutex<Option<FailedMerge>>,
+}
+
+#[derive(Clone, Copy)]
+struct FailedMerge {
+    entries: u64,
+    available: u64,
 }
 
 impl DiskCopy {
@@ -114,12 +122,21 @@ impl DiskCopy {
             }
             loaded => loaded?,
         };
-        Ok(Self {
+        let copy = Self {
             disk,
             budget,
             catalog: ArcSwap::from_pointee(catalog.unwrap_or_default()),
             writing: Mutex::default(),
-        })
+            failed_merge: Mutex::default(),
+        };
+        copy.reserve_working_space(0);
+        Ok(copy)
+    }
+
+    /// Keeps enough space free to merge the whole mirror, of which a merge has already written `used` bytes.
+    fn reserve_working_space(&self, used: u64) {
+        let bytes: u64 = self.catalog.load().groups().flatten().map(|run| run.bytes).sum();
+        self.budget.set_mirror(bytes.saturating_sub(used));
     }
 
     /// The disk's current catalog, from memory. Does no I/O.
@@ -205,10 +222,6 @@ impl DiskCopy {
         Ok(runs)
     }
 
-    fn writer(&self, update: &Update) -> RunWriter<'_> {
-        RunWriter::new(&*self.disk, update.state.id, self.budget.floor(Priority::Maintenance))
-    }
-
     fn write_changes(
         &self,
         update: &Update,
@@ -219,7 +232,8 @@ impl DiskCopy {
         let mut sorted: Vec<_> = newest_first.map(|(space, key, value)| (*space, &key[..], value)).collect();
         sorted.sort_by_key(|(space, key, _)| (space.tag(), *key));
         sorted.dedup_by_key(|(space, key, _)| (*space, *key));
-        let mut writer = self.writer(update);
+        let mut writer =
+            RunWriter::new(&*self.disk, update.state.id, self.budget.floor(Priority::Maintenance));
         for (space, key, value) in sorted {
             writer.add(&space.tagged(key), value.as_deref())?;
         }
@@ -236,10 +250,15 @@ impl DiskCopy {
     ) -> Result<Option<RunInfo>, RecoveryError> {
         // Do not start a full copy that cannot fit. Each attempt would fill the disk, which would then refuse new blocks.
         let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
-        if runs.is_empty() && available < self.budget.floor(Priority::Maintenance) + update.database_bytes {
+        let floor = if runs.is_empty() {
+            self.budget.mirror_rewrite_floor()
+        } else {
+            self.budget.floor(Priority::Maintenance)
+        };
+        if runs.is_empty() && available < floor + update.database_bytes {
             return Err(RecoveryError::NoSpace { disk: self.disk.name() });
         }
-        let (mut old, mut writer) = (self.read(runs), self.writer(update));
+        let (mut old, mut writer) = (self.read(runs), RunWriter::new(&*self.disk, update.state.id, floor));
         let mut new = scan.into_iter().flat_map(|(space, entries)| {
             entries.map(move |entry| entry.map(|(key, value)| (space.tagged(&key), value)))
         });
@@ -273,31 +292,68 @@ impl DiskCopy {
         Merged::new(&OpenRuns::default().open(&*self.disk, runs), KeyRange::all())
     }
 
+    /// As [`Catalog::next_merge`], for a merge that is due because new data has only `usable` bytes left.
+    ///
+    /// Its output may be far smaller than its input, so it is tried with any `available` space. If it does not fit, it waits for more changes or space.
+    pub(super) fn urgent_merge(&self, usable: u64, available: u64) -> Option<(Vec<RunInfo>, bool)> {
+        let failed = *self.failed_merge.lock();
+        self.catalog().groups().enumerate().find_map(|(index, group)| {
+            let (bytes, entries) =
+                group.iter().fold((0, 0), |sum, run| (sum.0 + run.bytes, sum.1 + run.entries));
+            let failed = failed.filter(|failed| available < failed.available + bytes / 16);
+            let unchanged = group[0].entries.max(failed.map_or(0, |failed| failed.entries));
+            is_worth_compacting(bytes, entries.saturating_sub(unchanged), entries, usable)
+                .then(|| (group.to_vec(), index == 0))
+        })
+    }
+
     /// Merges some runs into the new run `id`, and returns whether it did. Updates can run meanwhile, other merges cannot.
-    pub(super) fn merge(&self, id: u64) -> Result<bool, RecoveryError> {
+    pub(super) fn merge(&self, id: u64, usable: u64) -> Result<bool, RecoveryError> {
         let mut merging = self.writing.lock();
         let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
-        let Some((inputs, has_oldest)) =
-            self.catalog().next_merge(self.budget.allowance(Priority::Maintenance, available))
-        else {
+        let urgent = self.urgent_merge(usable, available);
+        if let Some((inputs, _)) = &urgent {
+            let entries = inputs.iter().map(|run| run.entries).sum();
+            *self.failed_merge.lock() = Some(FailedMerge { entries, available });
+        }
+        let is_urgent = urgent.is_some();
+        let max_bytes = available.saturating_sub(self.budget.mirror_rewrite_floor());
+        let Some((inputs, has_oldest)) = urgent.or_else(|| self.catalog().next_merge(max_bytes)) else {
             return Ok(false);
         };
         *merging = Some(id);
-        let mut entries = self.read(&inputs);
+        let entries = self.read(&inputs);
         drop(merging);
-        let mut writer = RunWriter::new(&*self.disk, id, self.budget.floor(Priority::Compaction));
-        while let Some((key, value)) = entries.next()? {
-            if value.is_some() || !has_oldest {
-                writer.add(&key, value.as_deref())?;
-            }
-        }
-        let merged = writer.finish()?;
+        let merged =
+            self.write_merged(id, entries, has_oldest).inspect_err(|_| self.reserve_working_space(0))?;
         let mut merging = self.writing.lock();
         *merging = None;
         let mut catalog = (*self.catalog()).clone();
         catalog.replace_runs(&inputs, merged);
         self.save(catalog, None)?;
+        if is_urgent || has_oldest {
+            *self.failed_merge.lock() = None;
+        }
         Ok(true)
+    }
+
+    fn write_merged(
+        &self,
+        id: u64,
+        mut entries: Merged,
+        has_oldest: bool,
+    ) -> Result<Option<RunInfo>, RecoveryError> {
+        let mut writer = RunWriter::new(&*self.disk, id, self.budget.mirror_rewrite_floor());
+        while let Some((key, value)) = entries.next()? {
+            let before = writer.written_bytes();
+            if value.is_some() || !has_oldest {
+                writer.add(&key, value.as_deref())?;
+            }
+            if writer.written_bytes() > before {
+                self.reserve_working_space(writer.written_bytes());
+            }
+        }
+        writer.finish()
     }
 
     /// Saves the catalog, and removes the runs that it does not list.
@@ -306,6 +362,7 @@ impl DiskCopy {
         catalog.save(&*self.disk).map_err(&io_error)?;
         let listed = catalog.run_sizes();
         self.catalog.store(Arc::new(catalog));
+        self.reserve_working_space(0);
         for id in self.run_files().map_err(&io_error)? {
             if !listed.contains_key(&id) && Some(id) != merging {
                 self.disk.remove(&run_path(id)).map_err(&io_error)?;

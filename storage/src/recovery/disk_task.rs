@@ -182,7 +182,9 @@ impl DiskTask {
                 }
             }
             // A merge can also free the space that a failed update lacked.
-            if matches!(result, Ok(()) | Err(RecoveryError::NoSpace { .. })) {
+            if matches!(result, Ok(()) | Err(RecoveryError::NoSpace { .. }))
+                && copy.catalog().next_merge(u64::MAX).is_some()
+            {
                 task.start_merges(copy);
             }
             result
@@ -190,16 +192,26 @@ impl DiskTask {
         true
     }
 
-    fn start_merges(self: &Arc<Self>, copy: Arc<DiskCopy>) {
-        if copy.catalog().next_merge(u64::MAX).is_none()
-            || std::mem::replace(&mut self.progress.lock().is_merging, true)
+    /// Starts merging if the disk is short of space, and that may free some. Does no I/O otherwise.
+    pub(super) fn reclaim(self: &Arc<Self>) {
+        let (usable, (_, available)) = (self.store.allowance(self.id), self.store.file_system(self.id));
+        if let Some(copy) = self.copy()
+            && copy.urgent_merge(usable, available).is_some()
+            && self.is_writable()
+            && !self.is_loading()
         {
+            self.start_merges(copy);
+        }
+    }
+
+    fn start_merges(self: &Arc<Self>, copy: Arc<DiskCopy>) {
+        if std::mem::replace(&mut self.progress.lock().is_merging, true) {
             return;
         }
         let task = self.clone();
         self.env.tasks.run_blocking(Box::new(move || {
             loop {
-                match copy.merge(task.env.random_u64()) {
+                match copy.merge(task.env.random_u64(), task.store.allowance(task.id)) {
                     Ok(true) => continue,
                     Ok(false) => {}
                     Err(RecoveryError::Damaged(_)) => task.request(Backlog::Compare),

@@ -11,7 +11,8 @@ use super::error::RecoveryError;
 use super::points::Points;
 use super::schedule::{Point, Schedule};
 use crate::blocks::DiskId;
-use crate::meta::{Engine as _, MetaError};
+use crate::forecast::{History, Sizes};
+use crate::meta::{Engine as _, MetaError, Space};
 use crate::node::Node;
 use futures::future::join_all;
 use hayloft_common::config::WorkerSettings;
@@ -43,6 +44,8 @@ enum StateKind {
 /// The mirror's mutable state. Times are on the monotonic clock.
 struct Inner {
     schedule: Schedule,
+    /// Saved with each state, so that it never wakes a disk by itself.
+    history: History,
     disks: BTreeMap<DiskId, Arc<DiskTask>>,
     /// When uptime was last added to the recovery points' ages.
     counted_ms: u64,
@@ -121,6 +124,7 @@ impl Mirror {
         node.blocks.store.set_retaining(true);
         let inner = Inner {
             schedule,
+            history: History::load(&*engine)?,
             disks: BTreeMap::new(),
             counted_ms: env.now().as_millis() as u64,
             changed_at: None,
@@ -151,6 +155,9 @@ impl Mirror {
         let operation = self.begin(DiskTask::is_loading).await;
         if let Some(kind) = self.due_state() {
             self.write(&operation, kind).await?;
+        }
+        if self.has_layout() {
+            self.inner.lock().disks.values().for_each(DiskTask::reclaim);
         }
         Ok(())
     }
@@ -205,12 +212,7 @@ impl Mirror {
     /// Releases points early. The caller must have verified an order signed by the recovery key.
     pub async fn release(self: &Arc<Self>, ids: &[u64]) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
-        {
-            let schedule = &mut self.inner.lock().schedule;
-            schedule.release(ids);
-            // Restart the interval. A full node's daily point is usually overdue, and would retain all that the owner deletes next.
-            schedule.last_daily = Some((self.node.env.wall_millis(), 0));
-        }
+        self.inner.lock().schedule.release_early(ids, self.node.env.wall_millis());
         self.write(&operation, StateKind::Newest).await.map(drop)
     }
 
@@ -259,6 +261,15 @@ impl Mirror {
             })
         });
         status
+    }
+
+    pub(crate) fn history(&self) -> History {
+        self.inner.lock().history.clone()
+    }
+
+    /// The number of keys that were written or deleted in a keyspace since the node started.
+    pub(crate) fn writes_to(&self, space: Space) -> u64 {
+        self.engine.writes_to(space)
     }
 
     pub fn point_ids(&self) -> Vec<u64> {
@@ -452,7 +463,12 @@ impl Mirror {
     /// Returns the disks that have started to write the state. Blocks its thread.
     fn take_state(&self, id: u64, kind: StateKind) -> Result<Vec<Arc<DiskTask>>, MetaError> {
         let (env, cluster) = (&self.node.env, &self.node.control.cluster);
+        let (store, status, database_bytes) =
+            (&self.node.blocks.store, self.status(), self.engine.stats().bytes());
+        let sizes =
+            store.is_counted().then(|| Sizes { blocks: store.live_bytes(), database: database_bytes });
         let mut inner = self.inner.lock();
+        inner.history.record(env.wall_millis(), sizes, &status);
         inner.schedule.sequence += 1;
         let mut state = State {
             id,
@@ -469,7 +485,8 @@ impl Mirror {
         }
         let changed_at = inner.changed_at.take().unwrap_or(env.now());
         inner.unwritten.get_or_insert((changed_at, state.sequence));
-        let (record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
+        let (mut record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
+        record.extend(inner.history.to_batch());
         drop(inner);
         let (snapshot, changes) = self.engine.take_changes(record)?;
         // Read the roster after the snapshot, so that it names the key generation of every row in the snapshot.
@@ -479,13 +496,7 @@ impl Mirror {
         state.roster = saved.map(|saved| saved.encode()).unwrap_or_default();
         let (points, node_key) = (self.point_ids().into_iter().collect(), trust.escrowed_key(&*env.entropy));
         let (update, changes) = (
-            Arc::new(Update {
-                state,
-                database_bytes: self.engine.stats().bytes(),
-                points,
-                cluster: trust.cluster(),
-                node_key,
-            }),
+            Arc::new(Update { state, database_bytes, points, cluster: trust.cluster(), node_key }),
             Arc::new(changes),
         );
         Ok(disks

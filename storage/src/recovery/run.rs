@@ -74,6 +74,10 @@ impl<'a> RunWriter<'a> {
         Ok(())
     }
 
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.info.bytes
+    }
+
     fn end_page(&mut self) {
         if !self.page.is_empty() {
             append_frame(&mut self.unwritten, &self.page);

@@ -165,6 +165,12 @@ impl Schedule {
         self.released.drain(..self.released.len().saturating_sub(MAX_RELEASED));
     }
 
+    /// Also restarts the daily interval. A full node's daily point is usually overdue, and would retain all that the owner deletes next.
+    pub(super) fn release_early(&mut self, ids: &[u64], now_ms: u64) {
+        self.release(ids);
+        self.last_daily = Some((now_ms, 0));
+    }
+
     /// The points that a disk has stored, oldest first.
     pub(super) fn list(&self) -> Vec<RecoveryPoint> {
         let describe = |point: &Point| RecoveryPoint {
@@ -193,6 +199,26 @@ pub fn list_stopped(engine: &dyn Engine) -> Result<Vec<RecoveryPoint>, MetaError
 /// Releases points of a stopped node. The node frees their space after its next start.
 pub fn release_stopped(engine: &dyn Engine, ids: &[u64]) -> Result<(), MetaError> {
     let Some(mut schedule) = Schedule::load(engine)? else { return Ok(()) };
-    schedule.release(ids);
+    // Only running time counts towards the next point, however long the node stays stopped.
+    schedule.release_early(ids, u64::MAX);
     engine.commit(schedule.to_batch(), true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::memory::MemoryDisk;
+
+    #[test]
+    fn an_overdue_point_is_not_taken_right_after_a_release() {
+        let (engine, mut running) = (MemoryDisk::new().open().unwrap(), Schedule::new(1, Some(0)));
+        assert_eq!(running.next_daily_in_ms(500, 100), 0);
+        engine.commit(running.to_batch(), true).unwrap();
+        release_stopped(&engine, &[]).unwrap();
+        running.release_early(&[], 500);
+        for mut schedule in [running, Schedule::load(&engine).unwrap().unwrap()] {
+            schedule.add_running_time(30);
+            assert_eq!(schedule.next_daily_in_ms(530, 100), 70);
+        }
+    }
 }

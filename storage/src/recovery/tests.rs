@@ -111,7 +111,7 @@ impl Model {
         self.points = points;
         loop {
             let run = self.random_below(u64::MAX);
-            if !self.copy.merge(run)? {
+            if !self.copy.merge(run, u64::MAX)? {
                 return Ok(());
             }
         }

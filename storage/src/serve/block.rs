@@ -11,7 +11,7 @@
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
-use crate::budget::Priority;
+use crate::budget::{Priority, total_bytes};
 use crate::commit::{FeedOfWrite, Job};
 use crate::meta::Batch;
 use crate::node::{index_entry, indexed_location};
@@ -153,8 +153,7 @@ impl Service {
             return Err(RpcError::bad_request("a put must bring the whole block, not a fragment"));
         }
         let rows = object.iter().flat_map(|(write, _)| &write.rows).chain([&reference]);
-        let row_bytes = rows.map(|row| row.bytes.len() as u64).sum();
-        self.node.claim_space(Priority::NewData, row_bytes).await?;
+        self.node.claim_space(Priority::NewData, total_bytes(rows)).await?;
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, existing) = self.lock_for_put(block).await?;
         let replaces_fragment = existing.is_some_and(|existing| existing.fragment.is_some());

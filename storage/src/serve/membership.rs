@@ -1,6 +1,7 @@
 //! Handlers for cluster membership: gossip, layout consensus, gateway announcements, and reports of this node's status.
 
 use super::{HandlerResult, Request, Service, reply};
+use crate::account;
 use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
@@ -102,8 +103,11 @@ impl Service {
             Some(working.map(|disk| disk.live_bytes + disk.dead_bytes + disk.retained_bytes).sum());
         // Check for lost blocks that are not yet in the resync queue before reading that queue. In the reverse order, a block that is queued between
         // the two reads would be missed by both.
-        let has_unqueued_losses =
-            self.node.blocking(|node| Ok(block_scan::has_unqueued_losses(node)?)).await?;
+        let measured = (self.background.clone(), disks.clone());
+        let (has_unqueued_losses, space) = self
+            .node
+            .blocking(move |node| Ok((block_scan::has_unqueued_losses(node)?, account::report(&measured))))
+            .await?;
         let status = self.node_status(disks).await?;
         let (control, rows) = (&self.node.control, &self.node.rows);
         let pool = control.cluster.pool();
@@ -121,6 +125,7 @@ impl Service {
         let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);
         reply(&NodeReport {
             hosting,
+            space: Some(space),
             status,
             // Report the node as unsynced until it has found its missing blocks, so that cluster health does not count it as a replica.
             synced: if has_unqueued_losses || self.background.verification.is_required() {
@@ -160,8 +165,7 @@ impl Service {
     }
 
     async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {
-        let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;
-        Ok(divide_shared_space(disks))
+        self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))
     }
 
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {
@@ -177,7 +181,7 @@ impl Service {
             epoch: self.node.control.cluster.layout().epoch,
             uptime_secs: self.node.env.now().saturating_sub(self.node.started).as_secs(),
             metadata,
-            disks: disks
+            disks: divide_shared_space(disks)
                 .into_iter()
                 .map(|disk| DiskStatus {
                     healthy: disk.health.accepts_writes(),

@@ -108,6 +108,7 @@ handlers! {
         ReadRange => read_range,
         ListKeys => list_keys,
         ReadCounters => read_counters,
+        CountLocked => count_locked,
     }
     stale {
         ReadStaleRow => read_stale_row,

@@ -2,12 +2,11 @@
 //! recovery key.
 
 use super::{HandlerResult, Request, Service, reply};
-use crate::blocks::BlockError;
+use crate::node::SPOOL_OF_WITNESS;
 use crate::recovery::RecoveryError;
-use crate::space::METADATA_DISK_FULL;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::recovery::{
-    EnablePoints, FULL_DISK_REMEDY, ReadRecovery, ReleasePoints, TakePoint,
+    DISK_FULL, EnablePoints, FULL_DISK_REMEDY, HOST_LIMIT_REACHED, ReadRecovery, ReleasePoints, TakePoint,
 };
 use hayloft_proto_rpc::release_order;
 
@@ -53,21 +52,22 @@ impl Service {
         reply(&ids.len())
     }
 
-    /// Appends advice to a "disk is full" error, if releasing recovery points would free space.
+    /// Appends the cause to a `NoSpace` error, and advice if releasing recovery points would free space.
     pub(super) fn with_full_disk_remedy(&self, error: RpcError) -> RpcError {
         match error {
-            // Match the message too: a full witness node uses the same error code, but releasing points does not help it.
+            // A witness uses the same code for its spool, and explains that itself.
             RpcError::Remote { code: code @ RemoteCode::NoSpace, message }
-                if (message.ends_with(&BlockError::NoSpace.to_string()) || message == METADATA_DISK_FULL)
-                    && self
-                        .background
-                        .recovery
-                        .status()
-                        .points
-                        .iter()
-                        .any(|point| point.retained_bytes > 0) =>
+                if !message.contains(SPOOL_OF_WITNESS) =>
             {
-                RpcError::remote(code, format!("{message}. {FULL_DISK_REMEDY}"))
+                let cause = if self.node.blocks.store.space_limit().is_reached() {
+                    HOST_LIMIT_REACHED
+                } else {
+                    DISK_FULL
+                };
+                let is_retaining =
+                    self.background.recovery.status().points.iter().any(|point| point.retained_bytes > 0);
+                let remedy = if is_retaining { FULL_DISK_REMEDY } else { "" };
+                RpcError::remote(code, format!("{message}. {cause} {remedy}").trim_end())
             }
             error => error,
         }

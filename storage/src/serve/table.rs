@@ -16,8 +16,8 @@ use hayloft_common::sealing::Sealable as _;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::Senders;
 use hayloft_proto_rpc::message::table::{
-    ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
-    WriteMode, WriteRows, WriteRowsReply,
+    CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+    RowBytes, WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -136,6 +136,11 @@ impl Service {
 
     pub(super) async fn stored_keys(&self, request: ListKeys) -> Result<ListKeysReply, RpcError> {
         self.node.rows.read_tables(move |tables, view| tables.list_keys(view, &request)).await
+    }
+
+    pub(super) async fn count_locked(&self, Request { message, .. }: Request<CountLocked>) -> HandlerResult {
+        self.node.control.check_placement(&Hash::of(&message.partition_key))?;
+        reply(&self.node.rows.read_tables(move |tables, view| tables.count_locked(view, &message)).await?)
     }
 
     pub(super) async fn read_counters(

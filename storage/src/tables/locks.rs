@@ -7,14 +7,47 @@
 //! Nodes trust a gateway to lift a legal hold or bypass governance retention. The gateway does so by writing the version without the lock before the
 //! write that deletes it.
 
-use super::TablesError;
-use hayloft_common::schema::{Lock, ObjectRow, ObjectVersion, Slot};
+use super::{Tables, TablesError, stored, try_scan};
+use crate::meta::{Direction, Space, Step, View};
+use hayloft_common::schema::{Lock, ObjectRow, ObjectVersion, Slot, TableId};
+use hayloft_proto_rpc::message::table::{CountLocked, CountLockedReply};
+
+/// The rows that one request counts. Each may cost a seek for its detail.
+const COUNT_PAGE: usize = 500;
 
 /// Reads the rows of a partition key by their sort keys.
 pub(super) type RowReader<'a, R> = dyn Fn(&[u8]) -> Result<Option<R>, TablesError> + 'a;
 
 fn lock_of(version: &ObjectVersion) -> Lock {
     version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
+}
+
+impl Tables {
+    /// Locks expire without a write, so no counter can track them.
+    pub(crate) fn count_locked(
+        self,
+        view: &dyn View,
+        request: &CountLocked,
+    ) -> Result<CountLockedReply, TablesError> {
+        let base_len = self.key(&request.partition_key, &[]).base().len();
+        let range = self.rows_between(&request.partition_key, &request.from, None);
+        let (mut reply, mut rows) = (CountLockedReply::default(), 0);
+        try_scan(view, Space::Table(TableId::Object), &range, Direction::Forward, |key, value| {
+            rows += 1;
+            if rows > COUNT_PAGE {
+                reply.next = Some(key[base_len..].to_vec().into());
+                return Ok(Step::Stop);
+            }
+            let (row, _) = stored::decode::<ObjectRow>(view, key, value)?;
+            if let Some(version) = row.live().filter(|_| !row.has_version_row())
+                && lock_of(version).protection(request.now_ms, false).is_some()
+            {
+                reply.bytes = reply.bytes.saturating_add(version.size);
+            }
+            Ok(Step::Next)
+        })?;
+        Ok(reply)
+    }
 }
 
 /// Refuses to replace `old` with `new` if that removes a locked version or cuts its retention short. For `read`, see `React::check_change`.

@@ -7,9 +7,6 @@ use hayloft_common::codec;
 use hayloft_common::schema::{K2vItemRow, ObjectRow, Row, TableId};
 use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 
-/// The IDs of the gateways' hidden buckets begin with this. Those of users' buckets are random.
-const SYSTEM_BUCKET_PREFIX: &[u8] = b"hayloft";
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     AddsVersion,
@@ -54,9 +51,7 @@ impl Tables {
                 Err(_) => Effect::Neutral,
             },
             TableId::K2vItem => match codec::decode::<K2vItemRow>(&row.bytes) {
-                Ok(item) if item.is_live() && item.bucket.0.starts_with(SYSTEM_BUCKET_PREFIX) => {
-                    Effect::AddsSystemRecord
-                }
+                Ok(item) if item.is_live() && item.bucket.is_system() => Effect::AddsSystemRecord,
                 Ok(item) if item.is_live() => Effect::AddsValue,
                 Ok(item) if self.read_short(view, &key_of(&item))?.is_some() => Effect::Deletes,
                 Ok(_) => Effect::AddsTombstone,
@@ -93,16 +88,24 @@ impl Tables {
                 _ => Effect::Deletes,
             });
         };
-        let own_row = stored_at(row.to_version_row().as_ref().unwrap_or(row))?;
-        Ok(if own_row.as_ref().and_then(ObjectRow::live).is_some_and(|own| own.id == version.id) {
-            Effect::RewritesVersion
-        } else if !version.is_marker() {
-            Effect::AddsVersion
-        } else if replaced.is_some_and(|replaced| !replaced.is_marker()) {
-            Effect::Deletes
-        } else {
-            Effect::AddsMarker
-        })
+        let own_row = row.to_version_row().as_ref().map(stored_at).transpose()?;
+        Ok(
+            if own_row
+                .as_ref()
+                .unwrap_or(&stored)
+                .as_ref()
+                .and_then(ObjectRow::live)
+                .is_some_and(|own| own.id == version.id)
+            {
+                Effect::RewritesVersion
+            } else if !version.is_marker() {
+                Effect::AddsVersion
+            } else if replaced.is_some_and(|replaced| !replaced.is_marker()) {
+                Effect::Deletes
+            } else {
+                Effect::AddsMarker
+            },
+        )
     }
 }
 

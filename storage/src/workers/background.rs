@@ -8,6 +8,7 @@ use super::state::findings::Verification;
 use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;
 use crate::commit::Job;
+use crate::meta::Space;
 use crate::node::Node;
 use crate::recovery::Mirror;
 use crate::snapshot::Snapshots;
@@ -22,8 +23,9 @@ use hayloft_proto_rpc::membership::bandwidth::Bandwidth;
 use hayloft_proto_rpc::membership::gateways::Directory;
 use hayloft_proto_rpc::message::block::ShareStats;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 // The names of workers that are woken or monitored by workers of other groups.
 pub(super) const BLOCK_RESYNC: &str = "block resync";
@@ -42,6 +44,8 @@ pub struct Background {
     pub verification: Verification,
     /// Whether an operator has requested a compaction of the metadata.
     pub compaction_requested: AtomicBool,
+    /// The number of writes to each keyspace before its last compaction.
+    pub(super) writes_at_compaction: Mutex<BTreeMap<Space, u64>>,
     /// `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
     pub recovery: Arc<Mirror>,
@@ -85,11 +89,20 @@ impl Background {
             sync: SyncState::default(),
             verification: Verification::default(),
             compaction_requested: AtomicBool::new(false),
+            writes_at_compaction: Mutex::default(),
             snapshots,
             recovery,
             host: Mutex::default(),
             gateways: Directory::default(),
         }
+    }
+
+    /// Whether this node has refused writes that it has yet to fetch from other replicas.
+    pub(crate) fn has_missed_writes(&self) -> bool {
+        let layout = self.node.control.cluster.layout();
+        let is_replica = layout.has_role(self.node.id) && layout.current.parameters.replication_factor > 1;
+        is_replica
+            && (self.node.blocks.store.has_refused() || self.sync.has_missed_writes.load(Ordering::Relaxed))
     }
 
     /// Asks the recount worker to rebuild the leaf index of a table in a partition.

@@ -12,6 +12,7 @@ use super::replicate::{self, ReplicateOptions};
 use super::report::{Report, warn};
 use super::setting::{self, Switch, VersioningOptions, WebsiteOptions};
 use super::snapshot::{self, SnapshotOptions};
+use super::space::{self, AbortUploads};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
@@ -67,6 +68,8 @@ pub enum BucketCommand {
     Verify(replica::VerifyOptions),
     /// Fetch unreadable objects back from their replicas; exits with 1 if any cannot be fetched
     Repair(replica::RepairOptions),
+    /// Abort old unfinished multipart uploads, which frees their parts
+    AbortUploads(AbortUploads),
     /// Delete an empty bucket. Recovery points keep its former contents until they expire
     Delete {
         /// Name or id of the bucket
@@ -300,6 +303,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::Feed(options) => feed::feed(client, options).await,
         BucketCommand::Verify(options) => replica::verify(client, options).await,
         BucketCommand::Repair(options) => replica::repair(client, options).await,
+        BucketCommand::AbortUploads(options) => space::abort_uploads(client, options).await,
         BucketCommand::Create(options) => create(client, options).await,
         BucketCommand::Delete { bucket, yes } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
@@ -401,6 +405,13 @@ async fn set_class(
     convert_existing: bool,
 ) -> anyhow::Result<Report> {
     let (_, info) = find_exact_bucket(client, bucket).await?;
+    // A token may be allowed to change buckets, but not to read the health.
+    if class == Class::Coded
+        && let Ok(health) = client.cluster_health().await
+        && let Some(needs) = space::conversion_needs(&info, &health)
+    {
+        warn(&needs);
+    }
     let default = match class {
         Class::Standard => StorageClass::Standard,
         Class::Coded => StorageClass::Coded,

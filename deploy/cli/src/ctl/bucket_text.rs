@@ -7,7 +7,9 @@ use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
 use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::{Notification, Replicated, Replication, Setting};
-use hayloft_proto::admin::{BucketInfo, BucketListItem, BucketProperties, ClassConversion, FeatureState};
+use hayloft_proto::admin::{
+    BucketInfo, BucketListItem, BucketProperties, BucketSize, ClassConversion, FeatureState,
+};
 use serde_json::Value;
 
 pub(super) fn report((json, bucket): (Value, BucketInfo)) -> Report {
@@ -36,7 +38,7 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
             bucket.global_aliases.join(", "),
             bucket.access.as_ref().map_or("unknown".into(), |access| access.labels.join(", ")),
             size.map(|size| size.objects.to_string()).unwrap_or_default(),
-            size.map(|size| human_size(size.bytes)).unwrap_or_default(),
+            size.as_ref().map(sizes).unwrap_or_default(),
             size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
             bucket.created.get(..10).unwrap_or(&bucket.created).to_owned(),
             bucket.id.to_string()[..16].to_owned(),
@@ -45,6 +47,18 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
     }
     let is_unknown = buckets.iter().any(|bucket| bucket.access.is_none());
     table.to_string() + if is_unknown { UNKNOWN_ACCESS } else { "" }
+}
+
+fn sizes(size: &BucketSize) -> String {
+    let part = |bytes: Option<u64>, before: &str, after: &str| {
+        bytes.filter(|bytes| *bytes > 0).map(|bytes| [before, &human_size(bytes), after].concat())
+    };
+    let parts = [
+        part(size.locked_bytes, " (", " locked)"),
+        part(size.upload_bytes, " + ", " unfinished uploads"),
+        part(size.item_bytes, " + ", " K2V"),
+    ];
+    [human_size(size.bytes)].into_iter().chain(parts.into_iter().flatten()).collect()
 }
 
 fn show(bucket: &BucketInfo) -> String {

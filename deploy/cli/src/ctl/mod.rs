@@ -33,6 +33,7 @@ mod setting;
 mod signatures;
 mod signer;
 mod snapshot;
+pub(crate) mod space;
 mod status;
 mod status_bandwidth;
 pub mod table;

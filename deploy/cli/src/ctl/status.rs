@@ -4,7 +4,7 @@ use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields, format_secs, show_steps};
 use super::table::{Table, printable};
-use super::{encryption, feed, recovery_points, status_bandwidth};
+use super::{encryption, feed, recovery_points, space, status_bandwidth};
 use crate::client::{Client, read};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
@@ -124,8 +124,13 @@ fn routes(status: &ClusterStatus) -> String {
 }
 
 fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
+    let accounts = status.nodes.iter().filter(|node| !node.bridge_only).filter_map(|node| {
+        let account = health.nodes.iter().find(|reported| reported.id == node.id)?.space?;
+        Some((node.name().map_or_else(|| node.id.short(), str::to_owned), account))
+    });
     let mut text = nodes(status, health)
         + &disks(&status.nodes)
+        + &space::accounts(accounts)
         + &recovery_points::status_section(status, health)
         + &routes(status)
         + &status_bandwidth::section(&status.bandwidth)
@@ -152,6 +157,11 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
     if let Some(stored) = health.stored {
         let size = human_size(stored.bytes);
         pairs.push(("Stored", format!("{size} (objects: {}, buckets: {})", stored.objects, stored.buckets)));
+        let held =
+            [("Locked", stored.locked_bytes.unwrap_or(0)), ("Unfinished uploads", stored.upload_bytes)];
+        pairs.extend(
+            held.into_iter().filter(|(_, bytes)| *bytes > 0).map(|(name, bytes)| (name, human_size(bytes))),
+        );
     }
     pairs.extend(health.capacity.as_ref().map(|capacity| ("Usable space", usable_space(capacity))));
     pairs.extend(coding_and_witness_fields(health));

@@ -2,6 +2,7 @@
 
 use crate::ctl::Report;
 use crate::ctl::report::{ago, fields};
+use crate::ctl::space::accounts;
 use crate::ctl::table::{Table, printable};
 use crate::instance::Instance;
 use hayloft_common::config::bandwidth::human_rate;
@@ -63,7 +64,11 @@ pub(super) fn status(status: &HostStatus) -> String {
         }
         _ => leave(status),
     };
-    format!("{summary}\n{disks}\n{}\n{footer}", connections.or_if_empty("No other member is known.\n"))
+    format!(
+        "{summary}\n{disks}{}\n{}\n{footer}",
+        account(status),
+        connections.or_if_empty("No other member is known.\n")
+    )
 }
 
 fn state(status: &HostStatus) -> String {
@@ -98,9 +103,11 @@ fn usage(space: SpaceUsage) -> String {
     let limit = space
         .limit_bytes
         .map_or(", no limit".to_owned(), |limit| format!(" of {} offered", human_size(limit)));
-    let [used, metadata, retained] =
-        [space.used_bytes, space.metadata_bytes, space.retained_bytes].map(human_size);
-    format!("{used} used{limit} (metadata: {metadata}, deleted data in recovery points: {retained})")
+    format!("{} used{limit}", human_size(space.used_bytes))
+}
+
+fn account(status: &HostStatus) -> String {
+    accounts(status.account.map(|account| (status.name.clone(), account)))
 }
 
 pub(super) fn space(status: &HostStatus) -> String {
@@ -110,12 +117,12 @@ pub(super) fn space(status: &HostStatus) -> String {
         Some(left) if left > free => format!("The disks have only {} free.\n", human_size(free)),
         _ => String::new(),
     };
-    format!("Space: {}\n{note}", usage(status.space))
+    format!("Space: {}\n{note}{}", usage(status.space), account(status))
 }
 
 pub(super) fn changed_space(status: &HostStatus) -> String {
     space(status)
-        + "This machine's share of the data changes only when the owner changes its capacity in the layout.\n"
+        + "\nThis machine's share of the data changes only when the owner changes its capacity in the layout.\n"
 }
 
 pub(super) fn leave(status: &HostStatus) -> String {

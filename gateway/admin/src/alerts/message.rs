@@ -1,7 +1,7 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, AlertProblem, Observation};
-use crate::health::{Problem, has_leave_request, has_recovery_warning, nearly_full_spool};
+use crate::health::{Problem, has_forecast, has_leave_request, has_recovery_warning, nearly_full_spool};
 use hayloft_gateway_jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use serde::Serialize;
@@ -87,7 +87,9 @@ impl Message {
         } else {
             "No longer reported"
         };
-        let summary = if is_only_warnings && (has_recovery_warning(health) || has_leave_request(health)) {
+        let summary = if is_only_warnings
+            && (has_recovery_warning(health) || has_leave_request(health) || has_forecast(health))
+        {
             "All nodes are serving."
         } else if is_only_warnings {
             "Notifications or replication have a problem. The cluster itself is healthy."

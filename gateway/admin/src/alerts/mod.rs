@@ -12,7 +12,8 @@ mod state;
 mod tests;
 
 use super::health::{
-    Monitor, Problem, assess, feed_problems, leave_requests, recovery_warnings, unresolved_failures,
+    Monitor, Problem, assess, feed_problems, forecasts, leave_requests, recovery_warnings,
+    unresolved_failures,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
@@ -206,9 +207,13 @@ impl Alerts {
         let to_alert =
             |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
         observation.lingering = failures.map(to_alert).collect();
-        observation
-            .problems
-            .extend(recovery_warnings(&facts).into_iter().chain(leave_requests(&facts)).map(to_alert));
+        observation.problems.extend(
+            recovery_warnings(&facts)
+                .into_iter()
+                .chain(leave_requests(&facts))
+                .chain(forecasts(&facts))
+                .map(to_alert),
+        );
         tracker.observe(self.now(), observation);
         health
     }

@@ -22,8 +22,8 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "health.js" "icons.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
     "layout.js" "links.js" "machine-add.js" "machines.js" "manual/markdown.js" "manual/page.js"
     "migration.js" "nodes.js" "object-actions.js"
-    "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/summary.js"
-    "overview/traffic.js" "pager.js" "plan.js" "plan/chart.js" "plan/sites.js"
+    "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/space.js"
+    "overview/summary.js" "overview/traffic.js" "pager.js" "plan.js" "plan/chart.js" "plan/sites.js"
     "policy.js" "preview.js" "progress.js" "recovery-points.js" "routes.js" "rules.js"
     "settings.js" "sign-in.js" "targets.js" "thumbnails.js" "tokens.js" "ui.js" "upload-sources.js" "upload.js"
     "versions.js" "work.js"
@@ -38,5 +38,5 @@ pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
     "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "recovery-points.md" "replication.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
-    "security.md" "several-disks.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"
+    "security.md" "several-disks.md" "space.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"
 };

@@ -3,8 +3,9 @@
 //! New data spreads evenly over the partitions, and each node stores a fixed fraction of them. So the node that fills up first limits the
 //! whole cluster, however much the others have left. A witness keeps no blocks, so it limits only metadata.
 
-use super::facts::{Facts, writable_disks};
+use super::facts::{Facts, is_full, is_writable, writable_disks};
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Partition, write_quorum};
 use hayloft_common::schema::StorageClass;
 use hayloft_proto::admin::{Capacity, CodedCapacity};
 use hayloft_proto::message::membership::NodeReport;
@@ -20,6 +21,38 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
         Some(used) => used.saturating_add(free_on_disks(report)),
         None => writable_disks(report).fold(0, |sum, disk| sum.saturating_add(disk.total)),
     }
+}
+
+/// As [`size_of_disks`], within the host's limit.
+pub(super) fn offered_bytes(report: &NodeReport) -> u64 {
+    size_of_disks(report).min(report.hosting.and_then(|hosting| hosting.limit_bytes).unwrap_or(u64::MAX))
+}
+
+/// Whether a node stores more than its `capacity` in the layout, or nearly that on much larger disks. The capacity only sets its share of the data.
+pub(super) fn has_outgrown(report: &NodeReport, capacity: u64) -> bool {
+    let used = report.used_bytes.unwrap_or(0);
+    used > capacity
+        || used > capacity / 10 * 9 && offered_bytes(report) > capacity.saturating_add(capacity / 4)
+}
+
+/// The nodes without a working disk, if every partition has a write quorum without them.
+fn bypassed_nodes(facts: &Facts) -> Vec<NodeId> {
+    let has_no_disk =
+        |report: &NodeReport| !report.status.disks.iter().any(|disk| disk.healthy || is_full(disk));
+    let failed: Vec<NodeId> = facts
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.report.as_deref().is_some_and(has_no_disk))
+        .map(|(id, _)| *id)
+        .collect();
+    let layout = &facts.layout.current;
+    let mut sets =
+        (0..layout.partitions()).filter_map(|partition| layout.nodes_of(Partition(partition as u16)).ok());
+    let has_quorums = failed.is_empty()
+        || sets.all(|set| {
+            set.iter().filter(|id| !failed.contains(id)).count() >= write_quorum(facts.mode, set.len())
+        });
+    if has_quorums { failed } else { Vec::new() }
 }
 
 /// Returns how much data the cluster can store before its first node is full, and that node.
@@ -44,18 +77,27 @@ fn usable_space_limit(
 /// Free and total bytes if only `class` is stored, and the node that fills first.
 fn space(facts: &Facts, class: StorageClass) -> Option<(u64, u64, NodeId)> {
     let by_node = facts.layout.current.halves_by_node(class, None);
-    let half_copies = |id: NodeId| by_node.get(&id).copied().unwrap_or(0);
+    let bypassed = bypassed_nodes(facts);
+    let half_copies = |id: NodeId| by_node.get(&id).copied().filter(|_| !bypassed.contains(&id)).unwrap_or(0);
+    let size = |capacity: u64, report: &NodeReport| {
+        offered_bytes(report).min(if has_outgrown(report, capacity) { u64::MAX } else { capacity })
+    };
     let (free, fullest) = usable_space_limit(facts, half_copies, |capacity, report| {
         Some(report.map_or(capacity, |report| {
-            capacity
+            // A full node has reclaimed what it can.
+            let reclaimable = report
+                .space
+                .filter(|_| is_writable(report))
+                .map_or(0, |space| space.account.reclaimable_bytes);
+            size(capacity, report)
                 .saturating_sub(report.used_bytes.unwrap_or(0))
                 .min(free_on_disks(report))
                 .min(report.allowed_bytes())
+                .saturating_add(reclaimable)
         }))
     })?;
     let (total, _) = usable_space_limit(facts, half_copies, |capacity, report| {
-        let offered = report.and_then(|report| report.hosting?.limit_bytes).unwrap_or(u64::MAX);
-        Some(report.map_or(capacity, |r| capacity.min(size_of_disks(r))).min(offered))
+        Some(report.map_or(capacity, |report| size(capacity, report)))
     })?;
     Some((free, total, fullest))
 }

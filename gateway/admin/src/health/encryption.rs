@@ -242,7 +242,7 @@ fn remedy(facts: &Facts, wait: &Wait) -> Option<String> {
         )),
         Wait::Uploads { parts, .. } => Some(format!(
             "Parts that are not encrypted: {}. `hayloft encryption` names the first uploads. Let them complete, or abort them \
-             with an S3 client or the admin API's CleanupIncompleteUploads. Then run `hayloft encryption --wait`.",
+             with an S3 client or `hayloft bucket abort-uploads`. Then run `hayloft encryption --wait`.",
             parts.count
         )),
         Wait::Objects { count } => Some(format!(

@@ -5,7 +5,6 @@
 
 use super::spool_trend::SpoolTrend;
 use hayloft_common::capability::{OldMember, UpgradeRequired};
-use hayloft_common::config::size::human_size;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
@@ -151,6 +150,15 @@ pub(super) fn is_writable(report: &NodeReport) -> bool {
     report.metadata_writable && report.allowed_bytes() > 0 && writable_disks(report).next().is_some()
 }
 
+/// Whether a node takes writes again, and still lacks some that it has refused.
+pub(super) fn is_catching_up(report: &NodeReport) -> bool {
+    is_writable(report) && report.space.is_some_and(|space| space.has_missed_writes)
+}
+
+pub(super) fn is_full(disk: &DiskStatus) -> bool {
+    disk.health.starts_with("full")
+}
+
 /// The number of blocks that a node lost with a disk, or for which it cannot fetch its copy or fragment.
 pub(super) fn stuck_blocks(report: &NodeReport) -> u64 {
     report.status.to_fetch.and_then(|backlog| backlog.stuck).unwrap_or(0)
@@ -177,19 +185,6 @@ impl Facts {
         } else {
             ""
         }
-    }
-
-    /// Advice to release recovery points, appended to any advice about a full node. Empty if the node has no recovery points.
-    pub(super) fn release_advice(&self, id: NodeId) -> String {
-        let recovery = self.report(id).and_then(|report| report.recovery.as_ref());
-        recovery.filter(|recovery| recovery.point_count > 0).map_or(String::new(), |recovery| {
-            format!(
-                " Its recovery points keep deleted data until they expire, now {}. If nothing has to be restored, \
-                 `hayloft recovery-points release --all --node {}` frees that space.",
-                human_size(recovery.retained_bytes),
-                self.cli_name(id)
-            )
-        })
     }
 
     /// A node's name in messages.
@@ -374,7 +369,10 @@ impl Facts {
             has_bad_disk || report.allowed_bytes() == 0 || backlog.blocks >= BLOCK_BACKLOG
         });
         read.roles.contains_key(&id)
-            && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
+            && (report.synced < read.version
+                || lacks_blocks
+                || is_catching_up(report)
+                || stuck_blocks(report) > 0)
     }
 
     /// Computes what is lost if the nodes in `abandoned` never return. Other nodes that are down do not count as copies. A connected node

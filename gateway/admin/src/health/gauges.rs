@@ -40,6 +40,11 @@ pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     }
     if let Some(stored) = health.stored {
         gauges.stored_bytes.with_label_values::<&str>(&[]).set(gauge(stored.bytes));
+        gauges.upload_bytes.with_label_values::<&str>(&[]).set(gauge(stored.upload_bytes));
+        match stored.locked_bytes {
+            Some(bytes) => gauges.locked_bytes.with_label_values::<&str>(&[]).set(gauge(bytes)),
+            None => gauges.locked_bytes.reset(),
+        }
     }
     let mut lags: BTreeMap<&str, TargetLag> = BTreeMap::new();
     for subscriber in health.feeds.iter().flat_map(|feed| &feed.subscribers) {

@@ -10,6 +10,7 @@ use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
 use super::problems::problems;
 use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
+use super::space::forecast;
 use super::spool::{full_spool, witness_status};
 use super::warnings::warnings;
 use hayloft_common::id::NodeId;
@@ -68,7 +69,18 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         let rejected_rows = facts.encryption.rejections.get(&id).map(|rejections| rejections.count);
         let recovery = facts.report(id).and_then(|report| report.recovery.clone());
         let hosting = facts.report(id).and_then(|report| report.hosting);
-        NodeHealth { id, state, rejected_rows, shares: node_shares(facts, id), recovery, hosting }
+        let (space, forecast) =
+            (facts.report(id).and_then(|report| Some(report.space?.account)), forecast(facts, id));
+        NodeHealth {
+            id,
+            state,
+            rejected_rows,
+            shares: node_shares(facts, id),
+            recovery,
+            hosting,
+            space,
+            forecast,
+        }
     };
     let (warning_manual, warnings) =
         warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();

@@ -2,6 +2,7 @@
 
 use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
+use super::locked::LockedBytes;
 use super::model::assess;
 use super::spool_trend::SpoolTrend;
 use super::survey::Survey;
@@ -10,8 +11,10 @@ use hayloft_common::boxed;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Loss, Partition};
+use hayloft_common::schema::BucketRow;
+use hayloft_common::schema::setting::{ObjectLock, Setting as _};
 use hayloft_common::worker::Host as _;
-use hayloft_gateway_data::{DomainError, Gateway};
+use hayloft_gateway_data::{BucketCounters, DomainError, Gateway};
 use hayloft_gateway_http::tls::Tls;
 use hayloft_gateway_jobs::reseal::Resealer;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, StoredData};
@@ -52,6 +55,7 @@ pub struct Monitor {
     tls: Option<Arc<Tls>>,
     resealer: Option<Arc<Resealer>>,
     survey: Arc<Survey>,
+    locked: Arc<LockedBytes>,
     state: Mutex<State>,
 }
 
@@ -103,7 +107,15 @@ impl Monitor {
         tls: Option<Arc<Tls>>,
         resealer: Option<Arc<Resealer>>,
     ) -> Arc<Self> {
-        Arc::new(Self { membership, gateway, tls, resealer, survey: Arc::default(), state: Mutex::default() })
+        Arc::new(Self {
+            membership,
+            gateway,
+            tls,
+            resealer,
+            survey: Arc::default(),
+            locked: Arc::default(),
+            state: Mutex::default(),
+        })
     }
 
     /// Sets the path of the local recovery key file. The health report has a warning while that file exists.
@@ -400,18 +412,36 @@ impl Monitor {
     /// Sums the usage counters of all buckets, and caches the totals.
     pub async fn count(&self) -> Result<StoredData, DomainError> {
         let buckets = self.gateway.control.list_buckets().await?;
-        let mut stored = StoredData { buckets: buckets.len(), ..StoredData::default() };
+        let mut stored =
+            StoredData { buckets: buckets.len(), locked_bytes: Some(0), ..StoredData::default() };
         for batch in buckets.chunks(COUNT_CONCURRENCY) {
-            let counters = batch.iter().map(|row| self.gateway.control.counters(row));
-            for counters in futures::future::try_join_all(counters).await? {
+            let counters = batch.iter().map(|row| self.bucket_usage(row));
+            for (counters, locked) in futures::future::try_join_all(counters).await? {
                 stored.objects = stored.objects.saturating_add(counters.objects);
                 stored.bytes = stored.bytes.saturating_add(counters.bytes);
                 stored.upload_bytes = stored.upload_bytes.saturating_add(counters.part_bytes);
+                stored.locked_bytes =
+                    stored.locked_bytes.zip(locked).map(|(sum, bytes)| sum.saturating_add(bytes));
             }
         }
         let mut state = self.state.lock();
         (state.stored, state.counted_at, state.cached_health) = (Some(stored), Some(self.now()), None);
         Ok(stored)
+    }
+
+    /// A bucket's counters, and its locked bytes if they are known.
+    pub(crate) async fn bucket_usage(
+        &self,
+        row: &BucketRow,
+    ) -> Result<(BucketCounters, Option<u64>), DomainError> {
+        let control = &self.gateway.control;
+        let (counters, settings) = futures::join!(control.counters(row), control.settings(row.id));
+        let counters = counters?;
+        let locked = match settings {
+            Ok(settings) if settings.row.document(ObjectLock::NUMBER).is_none() => Some(0),
+            _ => self.locked.of(self.membership.cluster(), row, counters.bytes, self.now_ms()).await,
+        };
+        Ok((counters, locked))
     }
 
     fn now(&self) -> Duration {
@@ -462,6 +492,7 @@ impl Monitor {
             has_acknowledged_losses: false,
             recovery: None,
             hosting: None,
+            space: None,
             shares: None,
         }
     }

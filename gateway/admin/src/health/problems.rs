@@ -3,13 +3,16 @@
 //! The event log deduplicates problems across gateways by their `what` text, ignoring numbers. So any other detail that varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
-use super::facts::{Facts, Split, is_blocked_only_by_staged_rows, is_writable, stuck_blocks};
+use super::facts::{
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_writable, stuck_blocks,
+};
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
-use hayloft_common::config::size::{human_duration, human_size};
+use super::space::space_problems;
+use hayloft_common::config::size::human_duration;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{Role, ZoneRedundancy};
+use hayloft_common::layout::Role;
 use hayloft_gateway_http::tls::Renewal;
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
@@ -20,15 +23,11 @@ use std::time::Duration;
 const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
 /// A certificate that expires this soon should have been renewed.
 const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
-/// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
-const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 
 const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
 pub(super) const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
 const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
 const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
-const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
-const HOST_LIMIT: &str = "hosting.md#limit-the-space";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
 const AFTER_CRASH: &str = "disaster-recovery.md#a-node-waits-after-a-crash";
@@ -77,9 +76,8 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         )
     }));
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
-        let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
-        all.extend(disk_problems(&facts.name(id), report, &advice));
-        all.extend(host_limit_problem(facts, id, report));
+        all.extend(disk_failures(&facts.name(id), report));
+        all.extend(space_problems(facts, id, report));
     }
     for (id, node) in &facts.nodes {
         all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
@@ -260,25 +258,6 @@ fn split_problem(facts: &Facts, name: &str, side: Split) -> Problem {
     problem(FORCED_LAYOUT, what, advice)
 }
 
-/// Advice for a full disk. Suggests lowering the node's capacity only if the other nodes can hold every copy, in enough zones.
-fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
-    let layout = facts.layout.newest();
-    let copies = layout.parameters.replication_factor;
-    let zones = |without: Option<NodeId>| {
-        let roles = layout.roles.iter().filter(|(node, _)| Some(**node) != without);
-        roles.map(|(_, role)| &role.zone).collect::<BTreeSet<_>>().len()
-    };
-    let required = match layout.parameters.zone_redundancy {
-        ZoneRedundancy::AtLeast(required) => required,
-        ZoneRedundancy::Maximum => zones(None).min(copies),
-    };
-    if layout.roles.len() > copies && zones(Some(id)) >= required {
-        "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
-    } else {
-        "Delete data, add a disk to this node, or add a node to its zone."
-    }
-}
-
 fn waits_for_resyncing_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
     let waiting: BTreeSet<_> = report.not_serving.iter().collect();
     let others = facts.nodes.iter().filter(|(other, _)| **other != id).filter_map(|(_, node)| node.current());
@@ -318,61 +297,22 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
         ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
+    let activity = if is_catching_up(report) && report.synced > 0 { "catching up" } else { "being refilled" };
     Some(problem(
         NODE_STATES,
-        format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
+        format!("Storage node {} is {activity} and does not count as a copy yet.", facts.name(id)),
         format!("Do not stop another node until this is over. {remaining}"),
     ))
 }
 
-fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
-    let hosting = report.hosting?;
-    let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
-    let condition = if hosting.used_bytes < limit {
-        low_space(limit - hosting.used_bytes, limit)?
-    } else {
-        "is full".to_owned()
-    };
-    let advice = format!(
-        "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
-         replace the node with a larger one.{}",
-        human_size(hosting.used_bytes),
-        human_size(limit),
-        facts.release_advice(id)
-    );
-    Some(problem(
-        HOST_LIMIT,
-        format!("The space that the host of {} offers {condition}.", facts.name(id)),
-        advice,
-    ))
-}
-
-fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
-    let mut found = Vec::new();
-    for disk in &report.status.disks {
-        let subject = format!("Disk {} on {name}", disk.path);
-        if disk.healthy {
-            let condition = low_space(disk.available, disk.total);
-            found.extend(
-                condition.map(|condition| problem(DISK_FULL, format!("{subject} {condition}."), free_space)),
-            );
-        } else if disk.health.starts_with("full") {
-            found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
-        } else {
-            found.push(unwritable_disk(&subject, &disk.health));
-        }
-    }
-    let subject = format!("The metadata disk on {name}");
-    if let Some(condition) = low_space(report.status.metadata.0, report.status.metadata.1) {
-        found.push(problem(
-            DISK_FULL,
-            format!("{subject} {condition}."),
-            "Free space on it: the node cannot write without it.",
-        ));
-    } else if !report.metadata_writable {
+fn disk_failures(name: &str, report: &NodeReport) -> Vec<Problem> {
+    let failed = report.status.disks.iter().filter(|disk| !disk.healthy && !is_full(disk));
+    let mut found: Vec<_> =
+        failed.map(|disk| unwritable_disk(&format!("Disk {} on {name}", disk.path), &disk.health)).collect();
+    if !report.metadata_writable && !matches!(report.status.metadata, (0, 1..)) {
         found.push(problem(
             METADATA_FAILED,
-            format!("{subject} takes no writes."),
+            format!("The metadata disk on {name} takes no writes."),
             "See the node's log, check the disk, then restart the node.",
         ));
     }
@@ -408,15 +348,6 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     };
     let period = if cause.ends_with(['.', '?']) { "" } else { "." };
     problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{period}"))
-}
-
-/// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
-fn low_space(available: u64, total: u64) -> Option<String> {
-    match available {
-        _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
-        0 => Some("is full".to_owned()),
-        remaining => Some(format!("is nearly full: {} of {} left", human_size(remaining), human_size(total))),
-    }
 }
 
 fn clock_skew_problem(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
@@ -460,16 +391,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_space_uses_relative_and_absolute_thresholds() {
-        let gib = 1 << 30;
-        assert_eq!(low_space(0, 0), None, "not known");
-        assert_eq!(low_space(0, gib), Some("is full".to_owned()));
-        assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
-        assert_eq!(low_space(gib / 10, gib), None);
-        assert_eq!(low_space(20 * gib, 20_000 * gib), None);
-    }
-
-    #[test]
     fn the_advice_for_a_disk_depends_on_the_cause() {
         let failed = "failed, offline until it is mounted again or the node is restarted";
         for (health, what, needs_restart) in [
@@ -492,20 +413,6 @@ mod tests {
             assert_eq!(found.what, format!("Disk {what}."));
             assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
             assert!(what != "has failed" || found.advice.contains("storage accept-disk"));
-        }
-    }
-
-    #[test]
-    fn a_lower_capacity_is_advised_only_if_data_can_move() {
-        use super::super::tests::cluster;
-        assert!(!free_space_advice(&cluster(&[0, 1, 2], 3), NodeId([0; 32])).contains("reduce"));
-        for (zones, node, can_move) in
-            [([0, 1, 2, 3], 0, true), ([0, 1, 2, 2], 2, true), ([0, 1, 2, 2], 0, false)]
-        {
-            assert_eq!(
-                free_space_advice(&cluster(&zones, 3), NodeId([node; 32])).contains("reduce"),
-                can_move
-            );
         }
     }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// The mirror lag that causes a warning. The lag is normally under a minute.
 const MAX_MIRROR_LAG: Duration = Duration::from_mins(5);
-/// A deletion causes a warning if it affects at least 1/4 of a node's data and at least 100 MB. The Prometheus alert `HayloftMassDeletion`
-/// uses the same thresholds.
+/// A deletion causes a warning if it affects at least 1/4 of a node's data and at least 100 MB, apart from regular churn. The Prometheus
+/// alert `HayloftMassDeletion` uses the same thresholds.
 const MASS_DELETION: (u64, u64) = (4, 100_000_000);
 
 const MIRROR: &str = "recovery-points.md#the-metadata-mirror";
@@ -53,7 +53,9 @@ fn mass_deletion(facts: &Facts) -> Option<Problem> {
             .recovery
             .as_ref()
             .filter(|recovery| !recovery.is_frozen && !facts.layout.current.is_witness(id))?;
-        let bytes = recovery.recently_retained_bytes;
+        let bytes = recovery
+            .recently_retained_bytes
+            .saturating_sub(report.space.map_or(0, |space| space.regular_churn_bytes));
         let total = report.current_bytes()?.saturating_add(bytes);
         (bytes >= (total / MASS_DELETION.0).max(MASS_DELETION.1)).then_some((bytes, total, id))
     };

@@ -52,6 +52,7 @@ pub(super) fn healthy_node(node: usize) -> NodeFacts {
         has_acknowledged_losses: false,
         recovery: None,
         hosting: None,
+        space: None,
     };
     NodeFacts {
         hostname: Some(hostname),

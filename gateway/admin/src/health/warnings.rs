@@ -1,7 +1,7 @@
 //! Health warnings: risky configurations that may be intentional, and problems with targets or with nodes that hold no data. Warnings do
 //! not make the cluster degraded.
 
-use super::capacity::size_of_disks;
+use super::capacity::{has_outgrown, offered_bytes, size_of_disks};
 use super::encryption;
 use super::facts::{Facts, zones_of};
 use super::feeds::feed_problems;
@@ -10,6 +10,7 @@ use super::problems::{NODE_DOWN, Problem, connection};
 use super::recovery::recovery_warnings;
 use super::routes::{endpoint_names, sole_bridges};
 use super::shares::is_needed_for_rebuild;
+use super::space::forecasts;
 use super::spool::{nearly_full_spool, witness_status};
 use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
@@ -29,7 +30,13 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
-    all.extend(recovery_warnings(facts).into_iter().chain(leave_requests(facts)).map(to_warning));
+    all.extend(
+        recovery_warnings(facts)
+            .into_iter()
+            .chain(leave_requests(facts))
+            .chain(forecasts(facts))
+            .map(to_warning),
+    );
     let layout_issues = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(layout_issues.into_iter().chain(shared_zone_warning(newest)).map(with_manual("layout.md")));
     all.extend(disk_majority_warning(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
@@ -226,11 +233,12 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
         ));
     }
     // An overfull spool is reported separately.
-    if let Some(used) = report.used_bytes.filter(|used| *used > capacity && !role.witness) {
+    if let Some(used) = report.used_bytes.filter(|_| has_outgrown(report, capacity) && !role.witness) {
         return Some(format!(
-            "{subject}, but already stores {}. Raise it, or add a node.{}",
+            "{subject}, but already stores {}. Raise it with `hayloft layout assign {} --capacity {}MB` and apply that, or add a node.",
             human_size(used),
-            facts.release_advice(id)
+            facts.cli_name(id),
+            offered_bytes(report).max(used).div_ceil(1_000_000)
         ));
     }
     let size = size_of_disks(report);

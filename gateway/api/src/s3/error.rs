@@ -9,7 +9,7 @@ use hayloft_gateway_data::{BodyFault, DomainError, NotEncrypted};
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::date;
 use hayloft_gateway_http::response::{set_header, typed_response};
-use hayloft_proto::message::recovery::FULL_DISK_REMEDY;
+use hayloft_proto::message::recovery::{DISK_FULL, FULL_DISK_REMEDY, HOST_LIMIT_REACHED};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 pub(super) const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -218,9 +218,12 @@ fn no_reachable_copy(detail: &str) -> S3Error {
 
 fn no_space(detail: &str) -> S3Error {
     tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
-    let remedy =
-        if detail.contains(FULL_DISK_REMEDY) { format!(" {FULL_DISK_REMEDY}") } else { String::new() };
-    S3Error::new(Code::InsufficientStorage, format!("The storage nodes have no space left.{remedy}"))
+    let mut sentences = vec!["The storage nodes have no space left."];
+    sentences.extend(
+        [DISK_FULL, HOST_LIMIT_REACHED, FULL_DISK_REMEDY].into_iter().filter(|text| detail.contains(text)),
+    );
+    sentences.push("`hayloft status` shows what uses the space.");
+    S3Error::new(Code::InsufficientStorage, sentences.join(" "))
 }
 
 impl From<DomainError> for S3Error {

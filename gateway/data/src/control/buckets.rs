@@ -23,6 +23,7 @@ use hayloft_common::schema::{
     BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, placement_hash_of,
 };
 use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::k2v::K2vCounts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -302,10 +303,7 @@ impl Control {
     #[boxed]
     pub async fn bucket_info(&self, id: BucketId) -> DomainResult<BucketInfo> {
         let row = self.bucket_row(id).await?;
-        let items = async {
-            let items = tokio::time::timeout(K2V_COUNT_TIMEOUT, self.rows.store.k2v().totals(id)).await;
-            Ok(items.ok().and_then(Result::ok))
-        };
+        let items = async { Ok(self.item_totals(id).await) };
         let (keys, counters, items) = tokio::try_join!(self.list_keys(), self.counters(&row), items)?;
         let keys = keys.into_iter().filter_map(|key| bucket_key(&key, id)).collect();
         Ok(BucketInfo { row, keys, counters, items })
@@ -324,6 +322,12 @@ impl Control {
     #[boxed]
     pub async fn counters(&self, row: &BucketRow) -> DomainResult<BucketCounters> {
         count_objects(&*self.rows.store, row).await
+    }
+
+    /// The totals of a bucket's K2V items. `None` if too few nodes answer in time.
+    #[boxed]
+    pub async fn item_totals(&self, id: BucketId) -> Option<K2vCounts> {
+        tokio::time::timeout(K2V_COUNT_TIMEOUT, self.rows.store.k2v().totals(id)).await.ok()?.ok()
     }
 
     /// Grants a key the permissions that are set in `granted`. Three round trips.

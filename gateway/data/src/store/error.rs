@@ -87,9 +87,17 @@ pub(super) fn to_store_error<R>(error: QuorumError<R>) -> StoreError {
         if let Some(why) = locked {
             return StoreError::Locked(why);
         }
-        if errors.iter().any(code(RemoteCode::NoSpace)) {
-            return StoreError::NoSpace(error.to_string());
-        }
     }
-    StoreError::Unavailable(error.to_string())
+    no_space_or_unavailable(&error)
+}
+
+pub(super) fn no_space_or_unavailable<R>(error: &QuorumError<R>) -> StoreError {
+    let is_full =
+        |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. });
+    match error {
+        QuorumError::NoQuorum { errors, .. } if errors.iter().any(is_full) => {
+            StoreError::NoSpace(error.to_string())
+        }
+        _ => StoreError::Unavailable(error.to_string()),
+    }
 }

@@ -17,7 +17,7 @@ pub(crate) const TOO_MANY_POLLS: &str = "too many polls are waiting at this gate
 impl From<K2vError> for DomainError {
     fn from(error: K2vError) -> Self {
         match error {
-            K2vError::Unavailable(error) => Self::unavailable(error.to_string()),
+            K2vError::Unavailable(error) => super::error::no_space_or_unavailable(&error).into(),
             K2vError::Damaged(detail) => Self::Damaged { detail },
             K2vError::TooManyPolls => Self::Overloaded { what: TOO_MANY_POLLS },
             other => Self::Internal(other.to_string()),

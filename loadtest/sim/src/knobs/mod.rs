@@ -18,7 +18,7 @@ pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, Si
 
 use super::faults::mix::Mix;
 use super::net::HostId;
-use super::options::{Bug, Options, Redundancy, Workload};
+use super::options::{Bug, Dishonesty, Options, Redundancy, Workload};
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
 use hayloft_common::times::{MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
@@ -112,6 +112,8 @@ pub(super) struct Knobs {
     /// `None` if the bucket has no change feed.
     pub(super) feed: Option<FeedKnobs>,
     pub(super) redundancy: Redundancy,
+    /// The replication factor.
+    pub(super) copies: usize,
     /// Set in `--shares` runs, which check at every commit that enough copies or fragments of each block exist.
     pub(super) shares: Option<ShareKnobs>,
 }
@@ -230,6 +232,7 @@ impl Knobs {
         knobs.draw_feed(options);
         knobs.draw_thin_links(options);
         knobs.set_redundancy(options.redundancy);
+        knobs.set_copies(options.copies());
         if options.has_points() {
             knobs.draw_points(options.seed);
         }
@@ -244,6 +247,14 @@ impl Knobs {
         self.workers.recovery_points = random.random_bool(0.7).then_some(true);
         self.workers.recovery_point_interval = Duration::from_secs(interval);
         self.workers.recovery_point_retention = Duration::from_secs(retention);
+    }
+
+    /// With fewer than three copies, any fault can cost a quorum, and no honest majority outvotes a dishonest node.
+    fn set_copies(&mut self, copies: usize) {
+        self.copies = copies;
+        if copies < 3 {
+            (self.victims, self.encryption.dishonesty) = (None, Dishonesty::Off);
+        }
     }
 
     fn set_redundancy(&mut self, wanted: Redundancy) {
@@ -362,6 +373,7 @@ impl Knobs {
             encryption: EncryptionKnobs::default(),
             feed: None,
             redundancy: Redundancy::Copies,
+            copies: 3,
             shares: None,
         }
     }

@@ -1,7 +1,7 @@
 //! Starts and crashes the simulated hosts and their daemons.
 
 use super::commits::observed;
-use super::{HostStatus, PARAMETERS, RunningGateway, World, address};
+use super::{HostStatus, PARAMETERS, RunningGateway, SHARED_RESERVE, SHARED_SEGMENT, World, address};
 use crate::intercept::Interceptor as _;
 use crate::knobs::rng;
 use crate::log::FAULT;
@@ -123,7 +123,13 @@ impl World {
             .map(crate::options::planted)
             .unwrap_or_default()
             .with_if(PlantedBug::FlipFragmentBits, flips_bits);
-        let space = self.state.lock().storage[host].metadata_space.clone();
+        let mut space = self.state.lock().storage[host].metadata_space.clone();
+        let mut blocks =
+            BlockConfig { data_fsync: fsync, space_limit: Arc::default(), ..self.knobs.blocks.clone() };
+        if self.state.lock().storage[host].shares_disk {
+            (space, blocks.disk_reserve, blocks.segment_size) =
+                (self.disk(host, 0), SHARED_RESERVE, SHARED_SEGMENT);
+        }
         Ok(Parts {
             secure: self.secure(host, &env),
             trust: self.load_trust(host, &env)?,
@@ -131,7 +137,7 @@ impl World {
             engine,
             disks: disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect(),
             metadata_disk: Some(Arc::new(space)),
-            blocks: BlockConfig { data_fsync: fsync, ..self.knobs.blocks.clone() },
+            blocks,
             commit: commit::Config { fsync, ..self.knobs.commit.clone() },
             rpc: self.knobs.rpc.clone(),
             rpc_bind_addr: address(host),

@@ -11,6 +11,10 @@ use hayloft_storage::{disk, meta, recovery};
 use rand::RngExt as _;
 use std::sync::Arc;
 
+/// The reserve and the segment size of small disks that data and metadata share.
+pub(crate) const SHARED_RESERVE: u64 = 8 << 20;
+pub(crate) const SHARED_SEGMENT: u64 = 128 << 10;
+
 impl Storage {
     pub(super) fn new(host: HostId, knobs: &Knobs) -> Self {
         Self {
@@ -18,6 +22,7 @@ impl Storage {
             metadata_space: disk::MemoryDisk::new("metadata"),
             disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
             disks_created: knobs.disks,
+            shares_disk: false,
             restart: false,
             is_corrupted: false,
             losses: Losses::default(),
@@ -97,6 +102,16 @@ impl World {
             state.storage[host].metadata_space.set_capacity(free_bytes);
         } else {
             state.storage[host].metadata.set_full(true);
+        }
+    }
+
+    /// From its next start, a node keeps its metadata on its first data disk, as a default installation does.
+    pub(crate) fn share_disk(&self, host: HostId) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.shares_disk = true;
+        for (id, disk) in (0..).zip(&storage.disks) {
+            disk.set_file_system(id);
+            disk.set_preallocation(false);
         }
     }
 

@@ -11,6 +11,7 @@ mod roster_store;
 mod trust;
 
 pub(super) use commits::Commit;
+pub(super) use disks::{SHARED_RESERVE, SHARED_SEGMENT};
 pub(super) use images::Image;
 pub(super) use roster_store::{RosterDisk, WriteFault, WritePhase};
 
@@ -103,6 +104,8 @@ struct Storage {
     /// A stand-in disk that stores nothing. The node queries it for the free space of its metadata file system.
     metadata_space: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
+    /// Whether the metadata takes its space from the first data disk instead.
+    shares_disk: bool,
     /// The number of disks created so far, which gives each a unique path.
     disks_created: usize,
     /// Whether the node needs a restart to recover from a fault.
@@ -448,8 +451,9 @@ impl World {
                 for (node, role) in &roles {
                     staged.stage_role(*node, Some(role.clone()), stamp);
                 }
-                if coding {
-                    staged.stage_parameters(Parameters { coding, ..PARAMETERS }, stamp);
+                let parameters = Parameters { coding, replication_factor: self.knobs.copies, ..PARAMETERS };
+                if parameters != PARAMETERS {
+                    staged.stage_parameters(parameters, stamp);
                 }
             };
             if let Err(error) = daemon.layout.stage(stage).await {

@@ -3,6 +3,7 @@
 use super::block::ShareStats;
 use super::message;
 use super::recovery::RecoverySummary;
+use crate::resources::{SpaceAccount, SpaceForecast};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
@@ -232,6 +233,19 @@ pub struct NodeReport {
     /// `None` unless the node's host has set a limit or wants to leave.
     #[serde(default)]
     pub hosting: Option<HostingSummary>,
+    /// Nodes up to release 0.4 omit it.
+    #[serde(default)]
+    pub space: Option<SpaceReport>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpaceReport {
+    pub account: SpaceAccount,
+    pub forecast: Option<SpaceForecast>,
+    /// The part of [`RecoverySummary::recently_retained_bytes`] that was also deleted on the days before.
+    pub regular_churn_bytes: u64,
+    /// The node has refused writes, and has not yet fetched them all from the others.
+    pub has_missed_writes: bool,
 }
 
 /// The space limit and leave request set by the host of a node's machine.
@@ -286,6 +300,7 @@ impl Serialize for NodeReport {
             has_acknowledged_losses,
             recovery,
             hosting,
+            space,
         } = self;
         let has_findings = *is_catching_up
             || *verify_problems > 0
@@ -293,6 +308,7 @@ impl Serialize for NodeReport {
             || !cloned_peers.is_empty()
             || *has_acknowledged_losses;
         let length = match (recovery, has_findings, shares) {
+            _ if space.is_some() => 16,
             _ if hosting.is_some() => 15,
             (Some(_), ..) => 14,
             (None, true, _) => 13,
@@ -322,6 +338,9 @@ impl Serialize for NodeReport {
         }
         if length >= 15 {
             fields.serialize_element(hosting)?;
+        }
+        if length >= 16 {
+            fields.serialize_element(space)?;
         }
         fields.end()
     }

@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 /// A node appends this to a `NoSpace` error while its points hold space. It names no node, so gateways pass it on to S3 clients.
 pub const FULL_DISK_REMEDY: &str = "Recovery points hold deleted data: an operator can free that space with `hayloft recovery-points release`.";
 
+/// A node appends one of these causes to a `NoSpace` error, and gateways pass it on likewise.
+pub const HOST_LIMIT_REACHED: &str = "The limit that a node's host has set is reached.";
+pub const DISK_FULL: &str = "A node's disk is full.";
+
 /// A state of a node that it keeps for `hayloft extract --as-of`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryPoint {
@@ -48,12 +52,14 @@ pub struct RecoveryStatus {
 }
 
 impl RecoveryStatus {
+    /// The points of this interval and the previous one, so that a deletion just before a daily point is still reported for a day.
+    pub fn recent_points(&self) -> impl Iterator<Item = &RecoveryPoint> {
+        self.points.iter().filter(|point| point.aged_ms.is_none_or(|aged| aged < self.interval_ms))
+    }
+
     /// Ages are counted up to the wall-clock time `now_ms`.
     pub fn summary(&self, now_ms: u64) -> RecoverySummary {
         let age = |point: &RecoveryPoint| now_ms.saturating_sub(point.taken_ms) / 1000;
-        // Includes the points of the previous interval, so that a deletion just before a daily point is still reported for a day.
-        let recent =
-            self.points.iter().filter(|point| point.aged_ms.is_none_or(|aged| aged < self.interval_ms));
         RecoverySummary {
             is_enabled: self.is_enabled,
             is_frozen: self.is_frozen,
@@ -62,7 +68,10 @@ impl RecoveryStatus {
             newest_secs_ago: self.points.last().map(age),
             next_in_secs: self.next_point_in_ms.map(|ms| ms.div_ceil(1000)),
             retained_bytes: self.retained_bytes,
-            recently_retained_bytes: recent.map(|point| point.retained_bytes).fold(0, u64::saturating_add),
+            recently_retained_bytes: self
+                .recent_points()
+                .map(|point| point.retained_bytes)
+                .fold(0, u64::saturating_add),
             mirror_bytes: self.mirror_bytes,
             mirror_lag_secs: self.mirror_lag_ms / 1000,
             mirror_error: self.errors.first().cloned(),

@@ -192,6 +192,24 @@ pub struct IndexCounters {
     pub part_bytes: u64,
 }
 
+/// Sums one page of the versions in an index shard that Object Lock protects at `now_ms`. Nodes up to 0.4 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountLocked {
+    #[serde(with = "serde_bytes")]
+    pub partition_key: Vec<u8>,
+    /// The first sort key.
+    #[serde(with = "serde_bytes")]
+    pub from: Vec<u8>,
+    pub now_ms: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountLockedReply {
+    pub bytes: u64,
+    /// The sort key at which the next page starts. `None` on the last page.
+    pub next: Option<serde_bytes::ByteBuf>,
+}
+
 /// The counters of one index shard of a bucket (its partition key in the object table).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCounters {
@@ -262,3 +280,4 @@ message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: ope
 message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range);
 message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list);
 message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);
+message!(CountLocked => CountLockedReply, 121, Small, epoch: true, from: Gateways);

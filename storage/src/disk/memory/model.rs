@@ -57,6 +57,8 @@ pub(super) struct State {
     pub(super) crashed: bool,
     pub(super) unplugged: bool,
     pub(super) capacity: u64,
+    /// Space that files outside this directory take.
+    pub(super) other_bytes: u64,
     /// See `Disk::file_system`.
     pub(super) file_system: u64,
     pub(super) faults: Faults,
@@ -156,6 +158,10 @@ impl State {
     pub(super) fn used(&self) -> u64 {
         let files = self.current.values().filter_map(|node| self.inodes.get(&node.inode()?));
         files.map(|inode| inode.current.len() as u64).sum()
+    }
+
+    pub(super) fn available(&self) -> u64 {
+        self.capacity.saturating_sub(self.used() + self.other_bytes)
     }
 
     pub(super) fn file(&mut self, path: &str) -> Option<&mut Inode> {

@@ -13,6 +13,7 @@
 use crate::meta::MetaError;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -124,6 +125,16 @@ fn reset_interrupted(dir: &Path) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     journals.into_iter().try_for_each(|(_, path)| std::fs::remove_file(path))
+}
+
+/// The space that the journals take, which is less than their length because they are sparse. Any of them may be deleted meanwhile.
+pub(super) fn allocated_bytes(dir: &Path) -> u64 {
+    list(dir)
+        .iter()
+        .flatten()
+        .filter_map(|(_, path)| path.metadata().ok())
+        .map(|file| file.blocks() * SECTOR)
+        .sum()
 }
 
 /// The journals by number, in order.

@@ -90,6 +90,11 @@ pub(super) fn replace_journal(
     flush()
 }
 
+/// A round of [`compact`] writes all tables again, and at most a quarter of the blob files.
+pub(super) fn compaction_bytes(keyspace: &Keyspace) -> u64 {
+    keyspace.disk_space().saturating_sub(Blobs::of(keyspace).all / 4 * 3)
+}
+
 /// Reclaims the space of deleted and overwritten entries in a keyspace. `release` runs after each round and deletes the replaced files.
 pub(super) fn compact(
     db: &Database,

@@ -35,6 +35,8 @@ const BATCH_BYTES: u64 = 32 << 20;
 const BATCH_BYTES_IN_USE: u64 = 2 << 20;
 /// On a disk that is low on space, segments are compacted from this percentage of dead bytes.
 const LOW_SPACE_PERCENT: u64 = 10;
+/// The percentage for a disk that has more dead bytes than free ones.
+const FULL_PERCENT: u64 = 3;
 /// The open segment is compacted only if it has this many dead bytes, or is entirely dead.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
@@ -163,9 +165,15 @@ impl Compaction {
             if is_requested { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
         let mut best: Option<(u64, DiskId, u32)> = None;
         for Candidates { disk, appending, segments } in disks {
-            let min_percent =
-                if disk.is_low_on_space { min_percent.min(LOW_SPACE_PERCENT) } else { min_percent };
-            let allowance = background.node.blocks.store.compaction_allowance(disk.disk);
+            let store = &background.node.blocks.store;
+            let min_percent = if store.reclaimable_bytes(disk.disk) > store.allowance(disk.disk) {
+                min_percent.min(FULL_PERCENT)
+            } else if disk.is_low_on_space {
+                min_percent.min(LOW_SPACE_PERCENT)
+            } else {
+                min_percent
+            };
+            let allowance = store.compaction_allowance(disk.disk);
             for (&segment, usage) in segments.iter().filter(|(_, usage)| usage.live_bytes <= allowance) {
                 let dead = usage.dead_bytes();
                 let dead_percent = dead * 100 / usage.file_bytes.max(1);

@@ -2,12 +2,13 @@
 //!
 //! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and reclaims
 //! only part of the overwritten data. This worker therefore fully compacts a keyspace that has much overwritten data, or that has many deletion
-//! markers once no more rows are waiting for removal.
+//! markers once no more rows are waiting for removal. It does so sooner as space runs out.
 //!
 //! `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the journal, in which an idle node would otherwise
 //! keep plaintext rows from before encryption was enabled.
 
-use crate::meta::{JOURNAL_PADDING, SpaceStats};
+use crate::budget::is_worth_compacting;
+use crate::meta::{JOURNAL_PADDING, Space, SpaceStats};
 use crate::workers::background::PARTITION_DROP;
 use crate::workers::gc::tombstones;
 use crate::workers::support::pull::read_blocking;
@@ -58,27 +59,54 @@ impl Worker<Background> for MetadataCompaction {
         if is_requested {
             background.recovery.rewrite().await.map_err(WorkerError::other)?;
         }
-        let spaces = node.rows.engine.stats().spaces;
-        for stats in spaces.into_iter().filter(|stats| is_requested || should_compact(stats, is_removing)) {
-            // The whole keyspace is rewritten before the old files are deleted.
-            if !node.rows.metadata_space.has_free_space(stats.bytes) {
-                let known_dead_only = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
-                if !is_requested && !should_compact(&known_dead_only, is_removing) {
-                    // Not an error: the unexamined bytes may all be new data, with nothing to reclaim.
-                    continue;
-                }
-                let error = format!(
-                    "metadata_dir has too little free space to compact `{}`, which may need {} bytes; free some space",
-                    stats.space.name(),
-                    stats.bytes
-                );
-                return Err(WorkerError::Other(error));
-            }
-            read_blocking(node, move |node| Ok(node.rows.engine.compact(stats.space)?)).await?;
-            report.count(1, stats.bytes);
+        let all = node.rows.engine.stats();
+        if node.metadata_allowance() < all.journal_bytes {
+            // This deletes all journals but the last.
+            read_blocking(node, move |node| Ok(node.rows.engine.prepare_restart()?)).await?;
         }
-        Ok(Next::After(POLL_INTERVAL))
+        let mut result = Ok(Next::After(POLL_INTERVAL));
+        for stats in all.spaces {
+            if !(is_requested
+                || should_compact(&stats, is_removing)
+                || would_relieve(background, &stats, all.memtable_bytes))
+            {
+                continue;
+            }
+            let needed = node.rows.engine.compaction_bytes(stats.space);
+            // Unexamined bytes may all be new data, with nothing to reclaim.
+            let known_dead_only = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
+            if node.rows.metadata_space.has_free_space(needed) {
+                compact(background, stats.space).await?;
+                report.count(1, stats.bytes);
+            } else if is_requested || should_compact(&known_dead_only, is_removing) {
+                // Go on, because another keyspace may free the space.
+                result = Err(WorkerError::Other(format!(
+                    "metadata_dir has too little free space to compact `{}`, which may need {needed} bytes; free some space",
+                    stats.space.name(),
+                )));
+            }
+        }
+        result
     }
+}
+
+async fn compact(background: &Background, space: Space) -> Result<(), WorkerError> {
+    let writes = background.recovery.writes_to(space);
+    read_blocking(&background.node, move |node| Ok(node.rows.engine.compact(space)?)).await?;
+    background.writes_at_compaction.lock().insert(space, writes);
+    Ok(())
+}
+
+/// Whether space is short, and enough of a keyspace has been written since its last compaction. After a start, that is unknown and assumed.
+fn would_relieve(background: &Background, stats: &SpaceStats, memtable_bytes: u64) -> bool {
+    let before = background.writes_at_compaction.lock().get(&stats.space).copied();
+    let changed = before.map_or(u64::MAX, |before| background.recovery.writes_to(stats.space) - before);
+    is_worth_compacting(
+        stats.bytes + memtable_bytes,
+        changed,
+        stats.entries,
+        background.node.metadata_allowance(),
+    )
 }
 
 /// Whether a keyspace is to be compacted. `is_removing`: more rows are about to be removed.

@@ -213,7 +213,10 @@ impl Pass {
         // A fragment is new data while a recovery point retains the whole copy. A full node therefore trims only the copies that it will free.
         let priority =
             if node.blocks.store.accepts_new_blocks() { Priority::NewData } else { Priority::Compaction };
-        if priority == Priority::Compaction && !batch.is_empty() {
+        if priority == Priority::Compaction
+            && !batch.is_empty()
+            && !node.control.planted.has(PlantedBug::TrimIgnoresPoints)
+        {
             let count = batch.len();
             batch = without_retained(background, batch).await?;
             self.refusals = self.refusals.saturating_add((count - batch.len()) as u32);

@@ -8,6 +8,7 @@
 //! the worker compares only with the nodes that share a partition with this one. It keeps no connections to most of them and cannot detect
 //! their outages directly, so it also compares when such a node restarts or a gossip neighbour becomes reachable again.
 
+use super::backlog;
 use crate::node::Node;
 use crate::workers::gc::rollback;
 use crate::workers::support::pull::{self, Source};
@@ -20,6 +21,7 @@ use hayloft_proto_rpc::message::sync::MAX_TOTALS;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub const NAME: &str = "table sync";
@@ -149,6 +151,19 @@ impl Peers {
     }
 }
 
+/// Ends the catch-up after refused writes, once all rows are compared and their blocks fetched.
+async fn end_catch_up(background: &Arc<Background>) -> Result<(), WorkerError> {
+    let sync = &background.sync;
+    if sync.has_missed_writes.load(Ordering::Relaxed) && !sync.is_catching_up() {
+        let shared = background.clone();
+        let to_fetch = pull::read_blocking(&background.node, move |node| {
+            backlog::to_fetch(&shared, &*node.rows.engine.snapshot(), node.env.now())
+        });
+        sync.has_missed_writes.store(to_fetch.await?.is_some(), Ordering::Relaxed);
+    }
+    Ok(())
+}
+
 impl Worker<Background> for TableSync {
     type Error = WorkerError;
 
@@ -176,6 +191,7 @@ impl Worker<Background> for TableSync {
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
             let has_missed_writes = node.has_become_writable();
+            background.sync.has_missed_writes.fetch_or(has_missed_writes, Ordering::Relaxed);
             for peer in peers.peers.values_mut() {
                 peer.is_compared &= !has_missed_writes;
             }
@@ -186,6 +202,7 @@ impl Worker<Background> for TableSync {
             peers.choose(now)
         };
         if chosen.is_empty() {
+            end_catch_up(background).await?;
             return Ok(Next::After(POLL_INTERVAL));
         }
         let steps = chosen.into_iter().map(|(peer, round)| {

@@ -16,13 +16,18 @@ pub struct HostState {
 }
 
 impl HostState {
+    /// This node's share of the space that is left under the machine's limit.
+    pub(crate) fn free_bytes(&self, space: &SpaceLimit) -> Option<u64> {
+        space.free().map(|free| free.div_ceil(self.nodes.max(1)))
+    }
+
     /// Builds the hosting section of a report to a gateway. `epoch` is the node's layout epoch.
     pub fn report(&mut self, space: &SpaceLimit, epoch: u64) -> Option<HostingSummary> {
         self.is_reported = self.is_leaving;
         (self.is_leaving || space.limit().is_some()).then(|| HostingSummary {
             limit_bytes: space.limit(),
             used_bytes: space.used(),
-            free_bytes: space.free().map(|free| free.div_ceil(self.nodes.max(1))),
+            free_bytes: self.free_bytes(space),
             is_leaving: self.is_leaving,
             is_drained: self.drained_at == Some(epoch),
         })

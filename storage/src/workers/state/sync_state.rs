@@ -17,6 +17,8 @@ pub struct SyncState {
     recount: AtomicBool,
     /// Whether some peer has connected and has not yet been compared with successfully.
     is_catching_up: AtomicBool,
+    /// The node accepts writes again, and lacks rows or blocks that it has refused.
+    pub(crate) has_missed_writes: AtomicBool,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.
     stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
 }

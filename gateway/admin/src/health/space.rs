@@ -1,0 +1,252 @@
+//! Nodes that are full or will be, with the causes and the remedies.
+
+use super::facts::{Facts, is_full};
+use super::problems::{Problem, problem};
+use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::ZoneRedundancy;
+use hayloft_proto::admin::{ClusterHealth, NodeState, SpaceForecast};
+use hayloft_proto::message::membership::NodeReport;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
+const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
+const DAY_SECS: u64 = 86_400;
+
+const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
+const HOST_LIMIT: &str = "hosting.md#limit-the-space";
+const FORECAST: &str = "space.md#the-forecast";
+
+pub(super) fn space_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem> {
+    let (name, mut found) = (facts.name(id), Vec::new());
+    let advice = |first: &str| [first, &remedies(facts, id), &other_files(report)].concat();
+    for disk in &report.status.disks {
+        let condition = if disk.healthy {
+            low_space(disk.available, disk.total)
+        } else {
+            is_full(disk).then(|| "is full".to_owned())
+        };
+        found.extend(condition.map(|condition| {
+            problem(
+                DISK_FULL,
+                format!("Disk {} on {name} {condition}.", disk.path),
+                advice(free_space_advice(facts, id)),
+            )
+        }));
+    }
+    if let Some(condition) = low_space(report.status.metadata.0, report.status.metadata.1) {
+        let first = "It also holds small objects and K2V items. Delete data, or enlarge it.";
+        let advice = if found.is_empty() { advice(first) } else { first.to_owned() };
+        found.push(problem(DISK_FULL, format!("The metadata disk on {name} {condition}."), advice));
+    }
+    found.extend(host_limit_problem(facts, id, report));
+    found
+}
+
+fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    let hosting = report.hosting?;
+    let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
+    let condition = if hosting.used_bytes < limit {
+        low_space(limit - hosting.used_bytes, limit)?
+    } else {
+        "is full".to_owned()
+    };
+    let advice = format!(
+        "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
+         replace the node with a larger one.{}",
+        human_size(hosting.used_bytes),
+        human_size(limit),
+        remedies(facts, id)
+    );
+    Some(problem(
+        HOST_LIMIT,
+        format!("The space that the host of {} offers {condition}.", facts.name(id)),
+        advice,
+    ))
+}
+
+/// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
+fn low_space(available: u64, total: u64) -> Option<String> {
+    match available {
+        _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
+        0 => Some("is full".to_owned()),
+        remaining => Some(format!("is nearly full: {} of {} left", human_size(remaining), human_size(total))),
+    }
+}
+
+/// Advice for a full disk. Suggests lowering the node's capacity only if the other nodes can hold every copy, in enough zones.
+fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
+    let layout = facts.layout.newest();
+    let copies = layout.parameters.replication_factor;
+    let zones = |without: Option<NodeId>| {
+        let roles = layout.roles.iter().filter(|(node, _)| Some(**node) != without);
+        roles.map(|(_, role)| &role.zone).collect::<BTreeSet<_>>().len()
+    };
+    let required = match layout.parameters.zone_redundancy {
+        ZoneRedundancy::AtLeast(required) => required,
+        ZoneRedundancy::Maximum => zones(None).min(copies),
+    };
+    if layout.roles.len() > copies && zones(Some(id)) >= required {
+        "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
+    } else {
+        "Delete data, add a disk to this node, or add a node to its zone."
+    }
+}
+
+/// What holds space on a node although its objects are deleted, and how to free it. Each sentence begins with a space.
+fn remedies(facts: &Facts, id: NodeId) -> String {
+    let size = |bytes: u64| (bytes > 0).then(|| human_size(bytes));
+    let stored = facts.stored.unwrap_or_default();
+    let buckets =
+        " `hayloft bucket list` shows the buckets' sizes; in a versioned bucket, delete old versions too.";
+    let locked = stored.locked_bytes.and_then(size).map(|size| {
+        format!(" {size} is locked, and cannot be deleted until its retention or legal hold ends.")
+    });
+    let uploads = size(stored.upload_bytes).map(|size| {
+        format!(" Unfinished uploads hold {size}: `hayloft bucket abort-uploads --all` aborts the old ones.")
+    });
+    let recovery = facts.report(id).and_then(|report| report.recovery.as_ref());
+    let points = recovery.filter(|recovery| recovery.point_count > 0).map(|recovery| {
+        format!(
+            " Its recovery points keep deleted data until they expire, now {}. If nothing has to be restored, \
+             `hayloft recovery-points release --all --node {}` frees that space.",
+            human_size(recovery.retained_bytes),
+            facts.cli_name(id)
+        )
+    });
+    let delay = " Deleted blocks are freed after `block_grace`, by default 10 minutes.";
+    [Some(buckets.to_owned()), locked, uploads, points, Some(delay.to_owned())]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// Names other programs' files, unless they are so small that they may be the file system's overhead.
+fn other_files(report: &NodeReport) -> String {
+    let account = report.space.unwrap_or_default().account;
+    if account.other_bytes <= account.reserved_bytes.max(account.live_bytes / 10) {
+        return String::new();
+    }
+    format!(
+        " Other files take {} of this node's disks: move them away if you can.",
+        human_size(account.other_bytes)
+    )
+}
+
+/// A node's own forecast, unless it is full already, or grows only because it is fetching its share.
+pub(super) fn forecast(facts: &Facts, id: NodeId) -> Option<SpaceForecast> {
+    let is_settled =
+        || facts.is_member(id) && facts.state(id) == NodeState::Up && !facts.layout.is_changing();
+    facts.report(id)?.space?.forecast.filter(|_| is_settled())
+}
+
+/// Warnings that do not degrade the cluster's status, but are sent as alerts.
+pub(crate) fn forecasts(facts: &Facts) -> Vec<Problem> {
+    let warning = |id: NodeId| {
+        let SpaceForecast { full_in_secs, interval_secs, growth_bytes, churn_bytes } = forecast(facts, id)?;
+        let time = |secs| human_duration(Duration::from_secs(secs));
+        let each = if interval_secs == DAY_SECS {
+            "a day".to_owned()
+        } else {
+            format!("every {}", time(interval_secs))
+        };
+        let growth = (growth_bytes > churn_bytes / 100)
+            .then(|| format!("Its data grows by {} {each}. ", human_size(growth_bytes)));
+        let churn = (churn_bytes > growth_bytes / 100).then(|| {
+            format!(
+                "Its recovery points retain {} of deleted data {each}; a shorter `recovery_point_retention` on that machine keeps less. ",
+                human_size(churn_bytes)
+            )
+        });
+        let report = facts.report(id)?;
+        let remedy = if report.allowed_bytes() <= super::capacity::free_on_disks(report) {
+            "Delete data, or have `hayloft capacity SIZE` run on that machine."
+        } else {
+            free_space_advice(facts, id)
+        };
+        let what = format!("Storage node {} will be full in about {}.", facts.name(id), time(full_in_secs));
+        Some(problem(FORECAST, what, growth.into_iter().chain(churn).collect::<String>() + remedy))
+    };
+    facts.nodes.keys().copied().filter_map(warning).collect()
+}
+
+pub(crate) fn has_forecast(health: &ClusterHealth) -> bool {
+    health.nodes.iter().any(|node| node.forecast.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::assess;
+    use super::super::tests::{GB, cluster, report};
+    use super::*;
+    use hayloft_proto::admin::{HealthStatus, StoredData};
+
+    #[test]
+    fn low_space_uses_relative_and_absolute_thresholds() {
+        let gib = 1 << 30;
+        assert_eq!(low_space(0, 0), None, "not known");
+        assert_eq!(low_space(0, gib), Some("is full".to_owned()));
+        assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
+        assert_eq!(low_space(gib / 10, gib), None);
+        assert_eq!(low_space(20 * gib, 20_000 * gib), None);
+    }
+
+    #[test]
+    fn a_lower_capacity_is_advised_only_if_data_can_move() {
+        assert!(!free_space_advice(&cluster(&[0, 1, 2], 3), NodeId([0; 32])).contains("reduce"));
+        for (zones, node, can_move) in
+            [([0, 1, 2, 3], 0, true), ([0, 1, 2, 2], 2, true), ([0, 1, 2, 2], 0, false)]
+        {
+            assert_eq!(
+                free_space_advice(&cluster(&zones, 3), NodeId([node; 32])).contains("reduce"),
+                can_move
+            );
+        }
+    }
+
+    #[test]
+    fn a_full_node_names_what_deleting_objects_does_not_free() {
+        let mut facts = cluster(&[0], 1);
+        report(&mut facts, 0).status.disks[0].available = 0;
+        let causes = ["2.0 GB is locked", "uploads hold 3.0 GB", "Other files take 4.0 GB"];
+        assert!(["locked", "uploads", "Other"].iter().all(|cause| !assess(&facts).advice[0].contains(cause)));
+        facts.stored =
+            Some(StoredData { locked_bytes: Some(2 * GB), upload_bytes: 3 * GB, ..StoredData::default() });
+        report(&mut facts, 0).space.get_or_insert_default().account.other_bytes = 4 * GB;
+        assert!(causes.iter().all(|cause| assess(&facts).advice[0].contains(cause)));
+    }
+
+    #[test]
+    fn a_forecast_warns_and_missed_writes_degrade() {
+        let mut facts = cluster(&[0, 1, 2], 3);
+        let forecast = SpaceForecast {
+            full_in_secs: 5 * DAY_SECS,
+            interval_secs: DAY_SECS,
+            growth_bytes: 0,
+            churn_bytes: GB,
+        };
+        report(&mut facts, 0).space.get_or_insert_default().forecast = Some(forecast);
+        let health = assess(&facts);
+        assert_eq!(health.status, HealthStatus::Healthy);
+        assert!(
+            health.warnings[0]
+                .contains("full in about 5 days. Its recovery points retain 1.0 GB of deleted data a day")
+        );
+        report(&mut facts, 0).space.get_or_insert_default().has_missed_writes = true;
+        let health = assess(&facts);
+        assert!(health.problems[0].contains("catching up") && health.redundancy.unwrap().copies == 2);
+    }
+
+    #[test]
+    fn usable_space_is_zero_only_if_uploads_fail() {
+        let mut facts = cluster(&[0, 1, 2], 3);
+        report(&mut facts, 2).used_bytes = Some(101 * GB);
+        assert!(assess(&facts).warnings[0].contains("--capacity 201000MB"));
+        for (node, free) in [(0, 100 * GB), (1, 0)] {
+            let disk = &mut report(&mut facts, node).status.disks[0];
+            (disk.healthy, disk.health) = (false, "failed".into());
+            assert_eq!(assess(&facts).capacity.unwrap().free_bytes, free);
+        }
+    }
+}

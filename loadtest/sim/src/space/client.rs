@@ -1,0 +1,229 @@
+//! A client that fills a bucket with every kind of data, and remembers what was acknowledged.
+
+use crate::archive::BucketClient;
+use crate::clients::{Failure, SimContext};
+use crate::content::{ContentSpec, body, read};
+use crate::world::RunningGateway;
+use anyhow::{Context as _, ensure};
+use hayloft_common::k2v::Context;
+use hayloft_common::schema::setting::{ObjectLock, Setting as _, Versioning};
+use hayloft_common::schema::{Lock, ObjectMetadata};
+use hayloft_gateway::data::{
+    BodyChecks, Bucket, CreateUpload, Deletion, DomainError, PutObject, UploadRef, VersionName,
+};
+use hayloft_proto::quorum::k2v::insert_of;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const LARGE: u64 = 32 << 10;
+/// Attempts of a request that meets a restarted node or the run's small RPC limits.
+const ATTEMPTS: u32 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Large,
+    Small,
+    Part,
+    Item,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    None,
+    Versions,
+    Locks,
+}
+
+pub(super) struct Client {
+    ctx: SimContext,
+    bucket: Arc<Bucket>,
+    protection: Protection,
+    objects: Vec<(ContentSpec, VersionName)>,
+    items: Vec<ContentSpec>,
+    uploads: Vec<UploadRef>,
+}
+
+impl Client {
+    pub(super) async fn create(ctx: &SimContext, protection: Protection) -> anyhow::Result<Self> {
+        let owner = BucketClient::create(ctx, 0, "filled".into()).await?;
+        if protection != Protection::None {
+            owner.set(Versioning::NUMBER, Some(json!({"Status": "Enabled"}))).await?;
+        }
+        if protection == Protection::Locks {
+            owner.set(ObjectLock::NUMBER, Some(json!({"ObjectLockEnabled": "Enabled"}))).await?;
+        }
+        let (objects, items, uploads) = Default::default();
+        Ok(Self { ctx: ctx.clone(), bucket: owner.bucket, protection, objects, items, uploads })
+    }
+
+    /// Sends a request about `subject` through the gateways in turn.
+    async fn call<
+        S: Clone,
+        T: Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
+        &self,
+        subject: &S,
+        work: impl Fn(RunningGateway, Arc<Bucket>, S) -> F,
+    ) -> Result<T, Failure> {
+        let mut attempt = 1;
+        loop {
+            let gateway = self.ctx.history.generation() as usize % self.ctx.world.knobs.gateways.len();
+            match self.ctx.call(gateway, |daemon| work(daemon, self.bucket.clone(), subject.clone())).await {
+                Err(Failure::Domain(DomainError::Unavailable { .. } | DomainError::Overloaded { .. }))
+                    if attempt < ATTEMPTS =>
+                {
+                    attempt += 1;
+                }
+                result => return result,
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    }
+
+    /// Returns whether there was space. Any other failure is an error.
+    pub(super) async fn write(&mut self, kind: Kind) -> anyhow::Result<bool> {
+        // Contents whose generation is a multiple of 3 are compressible.
+        let generation = 3 * self.ctx.history.generation() + 1;
+        let len = if kind == Kind::Small { 3 << 10 } else { LARGE };
+        let content = ContentSpec::fresh(&format!("filler{generation}"), generation, len);
+        let result = match kind {
+            Kind::Large | Kind::Small => self.put(content).await,
+            Kind::Part => self.put_part(&content).await,
+            Kind::Item => self.put_item(content).await,
+        };
+        self.ctx.world.log.event("t", format!("fill with {kind:?}: {result:?}"));
+        match result {
+            Err(Failure::Domain(DomainError::NoSpace { .. } | DomainError::SpoolFull { .. })) => Ok(false),
+            result => result
+                .map(|()| true)
+                .with_context(|| format!("a write of {kind:?} was refused, but not for space")),
+        }
+    }
+
+    async fn put(&mut self, content: ContentSpec) -> Result<(), Failure> {
+        let legal_hold = (self.protection == Protection::Locks).then_some(true);
+        let done = self.call(&content, |daemon, bucket, content| async move {
+            let (key, mut metadata) = (content.origin.0.clone(), content.metadata());
+            metadata.set_lock(Lock { retention: None, legal_hold });
+            let put = PutObject { bucket, key, metadata, checks: BodyChecks::default(), class: None };
+            daemon.gateway.objects.put(put, body(&content, 0..content.len, 0)).await
+        });
+        let version = done.await?.version;
+        self.objects.push((content, version));
+        Ok(())
+    }
+
+    async fn put_part(&mut self, content: &ContentSpec) -> Result<(), Failure> {
+        let created = self.call(&content.origin.0, |daemon, bucket, key| async move {
+            let create = CreateUpload {
+                bucket: bucket.clone(),
+                key: key.clone(),
+                metadata: ObjectMetadata::default(),
+                checksum: None,
+                class: None,
+            };
+            Ok(UploadRef { upload: daemon.gateway.objects.create_upload(create).await?, bucket, key })
+        });
+        let upload = created.await?;
+        self.uploads.push(upload.clone());
+        self.call(&(upload, content.clone()), |daemon, _, (upload, content)| async move {
+            daemon
+                .gateway
+                .objects
+                .put_part(upload, 1, BodyChecks::default(), body(&content, 0..content.len, 0))
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    async fn put_item(&mut self, content: ContentSpec) -> Result<(), Failure> {
+        let item = insert_of(&content.origin.0, "", Context::default(), Some(content.bytes(0..content.len)));
+        self.call(&item, |daemon, bucket, item| async move {
+            Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
+        })
+        .await?;
+        self.items.push(content);
+        Ok(())
+    }
+
+    pub(super) fn locked_bytes(&self) -> u64 {
+        self.objects
+            .iter()
+            .filter(|_| self.protection == Protection::Locks)
+            .map(|(content, _)| content.len)
+            .sum()
+    }
+
+    /// Converts the objects to the coded class, as far as there is space.
+    pub(super) async fn convert(&self) -> anyhow::Result<()> {
+        for (content, _) in &self.objects {
+            let converted = self.call(&content.origin.0, |daemon, bucket, key| async move {
+                let objects = &daemon.gateway.objects;
+                objects.transition(&bucket, &key, objects.head(&bucket, &key, None).await?.version.id).await
+            });
+            match converted.await {
+                Ok(_) | Err(Failure::Domain(DomainError::NoSpace { .. })) => {}
+                Err(failure) => return Err(failure).context("a conversion failed"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads back everything that was acknowledged, and deletes what is not locked.
+    pub(super) async fn check_and_delete(&self) -> anyhow::Result<()> {
+        for (content, version) in &self.objects {
+            let key = &content.origin.0;
+            let mismatch = self.call(content, |daemon, bucket, content| async move {
+                read(
+                    daemon.gateway.objects.open(&bucket, &content.origin.0, None).await?,
+                    &content,
+                    0..u64::MAX,
+                )
+                .await
+            });
+            let mismatch = mismatch.await;
+            ensure!(matches!(mismatch, Ok(None)), "[{key}] is not intact: {mismatch:?}");
+            let versions = match self.protection {
+                Protection::None => vec![None],
+                Protection::Versions => vec![None, Some(*version)],
+                Protection::Locks => Vec::new(),
+            };
+            for version in versions {
+                let deleted = self.call(key, |daemon, bucket, key| async move {
+                    daemon
+                        .gateway
+                        .objects
+                        .remove(&bucket, Deletion { key, version, ..Deletion::default() })
+                        .await
+                });
+                deleted.await.with_context(|| format!("a full cluster cannot delete [{key}] {version:?}"))?;
+            }
+        }
+        for upload in &self.uploads {
+            let aborted = self.call(upload, |daemon, _, upload| async move {
+                daemon.gateway.objects.abort_upload(&upload).await
+            });
+            aborted.await.context("a full cluster cannot delete an upload")?;
+        }
+        for content in &self.items {
+            let key = &content.origin.0;
+            let found = self.call(key, |daemon, bucket, key| async move {
+                Ok(daemon.k2v.read(bucket.id(), &key, &[String::new()], false).await?)
+            });
+            let item = found.await?.pop().flatten().unwrap_or_default();
+            ensure!(
+                item.values().contains(&Some(&content.bytes(0..content.len))),
+                "the item [{key}] is lost"
+            );
+            let deletion = insert_of(key, "", item.context(), None);
+            let deleted = self.call(&deletion, |daemon, bucket, item| async move {
+                Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
+            });
+            deleted.await.context("a full cluster cannot delete an item")?;
+        }
+        Ok(())
+    }
+}

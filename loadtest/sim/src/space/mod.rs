@@ -1,0 +1,139 @@
+//! Fills the cluster that the faults have left, and frees it again. It checks that:
+//!
+//! - no node exceeds its disks' reserve or its host's limit by more than the stated margin;
+//! - every refusal is for lack of space, and nothing acknowledged is lost;
+//! - deleting and releasing recovery points make the cluster writable, unless locks hold the space, which the status then says.
+
+mod client;
+mod nodes;
+
+use super::clients::SimContext;
+use super::knobs::pick;
+use anyhow::{Context as _, bail, ensure};
+use client::{Client, Kind, LARGE, Protection};
+use hayloft_gateway::admin::health::Monitor;
+use nodes::Nodes;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom as _;
+use rand::{Rng as _, RngExt as _};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const KINDS: [Kind; 4] = [Kind::Large, Kind::Small, Kind::Part, Kind::Item];
+/// The cluster counts as full after this many refusals.
+const REFUSALS: usize = 4;
+const MAX_WRITES: usize = 2_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// With `takes_points`, the check may take recovery points and release them. Otherwise the run's own expire within minutes.
+pub(super) async fn check(ctx: &SimContext, takes_points: bool) {
+    if let Err(error) = run(ctx, takes_points).await {
+        ctx.world.fail_run(format!("full disks: {error:#}"));
+    }
+}
+
+async fn run(ctx: &SimContext, takes_points: bool) -> anyhow::Result<()> {
+    let random = &mut ctx.world.rng("space");
+    let protection = pick(
+        random,
+        &[Protection::None, Protection::None, Protection::Versions, Protection::Versions, Protection::Locks],
+    );
+    let client = Client::create(ctx, protection).await?;
+    let mut nodes = Nodes::share_disks(&ctx.world).await;
+    nodes.shrink(random);
+    tokio::select! { biased;
+        error = nodes.watch() => return Err(error),
+        result = fill_and_free(ctx, &nodes, client, takes_points, random) => result?,
+    }
+    nodes.enlarge();
+    // The checks that follow expect every node to have caught up.
+    sleep(3 * POLL_INTERVAL).await;
+    Ok(())
+}
+
+async fn fill_and_free(
+    ctx: &SimContext,
+    nodes: &Nodes,
+    mut client: Client,
+    takes_points: bool,
+    random: &mut StdRng,
+) -> anyhow::Result<()> {
+    let world = &ctx.world;
+    fill(&mut client, random).await?;
+    let mirrors = || {
+        nodes
+            .hosts()
+            .filter(|_| takes_points)
+            .filter_map(|host| Some(world.background(host)?.recovery.clone()))
+    };
+    for mirror in mirrors() {
+        mirror.enable().await?;
+    }
+    if world.running_gateway(0).is_some_and(|daemon| daemon.gateway.control.has_coding()) {
+        client.convert().await?;
+        sleep(2 * world.knobs.workers.block_grace + 6 * POLL_INTERVAL).await;
+        ctx.tally("space: converted while full");
+    }
+    nodes.check_blocks(4 * LARGE)?;
+    if let Some(host) = nodes.hosts().choose(random).filter(|_| random.random_bool(0.3)) {
+        nodes.restart(host, random.next_u64());
+        sleep(2 * POLL_INTERVAL).await;
+    }
+    client.check_and_delete().await?;
+    for mirror in mirrors() {
+        mirror.release(&mirror.point_ids()).await?;
+    }
+    if client.locked_bytes() > 0 {
+        return check_locks_are_named(ctx, client.locked_bytes()).await;
+    }
+    let deadline = world.log.now() + world.knobs.convergence_timeout();
+    for kind in KINDS {
+        while !client.write(kind).await? {
+            ensure!(world.log.now() < deadline, "deleting and releasing made no space for {kind:?}");
+            sleep(3 * POLL_INTERVAL).await;
+        }
+    }
+    ctx.tally("space: writable again");
+    Ok(())
+}
+
+async fn fill(client: &mut Client, random: &mut StdRng) -> anyhow::Result<()> {
+    let kinds = pick::<&[Kind]>(
+        random,
+        &[&KINDS, &KINDS, &[Kind::Large], &[Kind::Large, Kind::Part], &[Kind::Small, Kind::Item]],
+    );
+    let mut refusals = 0;
+    for _ in 0..MAX_WRITES {
+        refusals += usize::from(!client.write(pick(random, kinds)).await?);
+        if refusals == REFUSALS {
+            return Ok(());
+        }
+    }
+    bail!("the cluster never became full")
+}
+
+async fn check_locks_are_named(ctx: &SimContext, locked: u64) -> anyhow::Result<()> {
+    let health = ctx.call(0, |daemon| async move {
+        let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
+        // The first request only starts the count.
+        monitor.count().await?;
+        sleep(2 * POLL_INTERVAL).await;
+        monitor.count().await?;
+        Ok(monitor.current_health().await)
+    });
+    let health = health.await.context("a full cluster has no status")?;
+    let counted = health.stored.and_then(|stored| stored.locked_bytes);
+    // A refused write may have reached a node.
+    ensure!(
+        counted.is_some_and(|counted| (locked..=locked + REFUSALS as u64 * LARGE).contains(&counted)),
+        "{locked} bytes are locked, but the status counts {counted:?}"
+    );
+    let is_full = health.problems.iter().any(|problem| problem.contains(" is full"));
+    ensure!(
+        !is_full || health.advice.concat().contains("is locked"),
+        "the status does not name the locks: {:?}",
+        health.advice
+    );
+    ctx.tally("space: held by locks");
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! Small disks and hosts' limits, and the check that the nodes stay within them.
+
+use crate::log::FAULT;
+use crate::net::HostId;
+use crate::world::{SHARED_RESERVE, SHARED_SEGMENT, World};
+use hayloft_storage::disk::{Disk as _, MemoryDisk};
+use hayloft_storage::hosting::apply_limit;
+use hayloft_storage::meta::View;
+use hayloft_storage::recovery;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The space for new data that a node gets.
+const FREE_BYTES: Range<u64> = 1 << 20..3 << 19;
+/// By how much `deploy/docs/hosting.md` lets records exceed a limit, apart from compaction.
+const RECORD_MARGIN: u64 = 4 << 20;
+
+#[derive(Clone, Copy)]
+struct Bound {
+    /// The host's limit. Without one, the disks are small.
+    limit: Option<u64>,
+    /// What the node may store in all.
+    bytes: u64,
+}
+
+pub(super) struct Nodes {
+    world: World,
+    bounds: BTreeMap<HostId, Bound>,
+    /// The size of each node's database.
+    databases: Arc<Mutex<BTreeMap<HostId, u64>>>,
+}
+
+impl Nodes {
+    /// Restarts the nodes with their metadata on their first data disk. A commit that does not fit there breaks the engine.
+    pub(super) async fn share_disks(world: &World) -> Self {
+        let databases: Arc<Mutex<BTreeMap<HostId, u64>>> = Arc::default();
+        let (sizes, shared) = (databases.clone(), world.clone());
+        world.on_commit(move |commit| {
+            let touched = |view: &dyn View| -> u64 {
+                let sizes = commit
+                    .batch
+                    .iter()
+                    .filter_map(|(space, key, _)| Some(key.len() + view.get(space, key).ok()??.len()));
+                sizes.sum::<usize>() as u64
+            };
+            let mut sizes = sizes.lock();
+            let size = sizes
+                .entry(commit.host)
+                .and_modify(|size| {
+                    *size = (*size + touched(commit.after)).saturating_sub(touched(commit.before));
+                })
+                .or_insert_with(|| commit.after.stats().bytes());
+            if !shared.disk(commit.host, 0).set_other_bytes(*size) {
+                shared.metadata(commit.host).set_full(true);
+            }
+        });
+        for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
+            world.crash(host, true, 0);
+            world.share_disk(host);
+            world.start(host);
+        }
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        Self { world: world.clone(), bounds: BTreeMap::new(), databases }
+    }
+
+    /// Leaves each node with a role little space: on its disks, or under its host's limit.
+    pub(super) fn shrink(&mut self, random: &mut StdRng) {
+        for host in self.world.storage_hosts().filter(|host| !self.world.is_gone(*host)) {
+            let Some(node) = self.world.node(host) else { continue };
+            if !node.control.cluster.layout().has_role(node.id) {
+                continue;
+            }
+            let (free, disks) = (random.random_range(FREE_BYTES), self.world.disks(host));
+            let mut bytes = self.used(host) + free;
+            let limit = random.random_bool(0.5).then_some(bytes);
+            for disk in disks.iter().filter(|_| limit.is_none()) {
+                let Ok(space) = disk.space() else { continue };
+                let working_space = mirror_bytes(disk);
+                disk.set_capacity(
+                    space.total - space.available
+                        + SHARED_RESERVE
+                        + working_space
+                        + free / disks.len() as u64,
+                );
+                bytes += working_space;
+            }
+            self.world
+                .log
+                .event(FAULT, format!("{} has {free} bytes left; limit: {limit:?}", self.world.name(host)));
+            self.bounds.insert(host, Bound { limit, bytes });
+        }
+    }
+
+    pub(super) fn hosts(&self) -> impl Iterator<Item = HostId> {
+        self.bounds.keys().copied()
+    }
+
+    pub(super) fn restart(&self, host: HostId, seed: u64) {
+        self.world.crash(host, true, seed);
+        self.databases.lock().remove(&host);
+        self.world.start(host);
+    }
+
+    /// What `du` would show.
+    fn used(&self, host: HostId) -> u64 {
+        let files: u64 = self.world.disks(host).iter().map(MemoryDisk::used).sum();
+        files + self.databases.lock().get(&host).copied().unwrap_or(0)
+    }
+
+    fn set_limit(&self, host: HostId, limit: Option<u64>) {
+        if let Some(background) = self.world.background(host) {
+            apply_limit(background.node.blocks.store.space_limit(), limit, std::slice::from_ref(&background));
+        }
+    }
+
+    /// Applies the limits every second, as the daemon does, until a node exceeds its bound by more than the stated margin.
+    pub(super) async fn watch(&self) -> anyhow::Error {
+        loop {
+            for (&host, &Bound { limit, bytes }) in &self.bounds {
+                self.set_limit(host, limit);
+                let used = self.used(host);
+                if used > bytes + RECORD_MARGIN + SHARED_SEGMENT {
+                    return anyhow::anyhow!(
+                        "{} is overfilled: it uses {used} of {bytes} bytes",
+                        self.world.name(host)
+                    );
+                }
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Blocks have no margin, apart from those that were `in_flight` when the node became full.
+    pub(super) fn check_blocks(&self, in_flight: u64) -> anyhow::Result<()> {
+        for (&host, bound) in &self.bounds {
+            let blocks: u64 = self
+                .world
+                .disks(host)
+                .iter()
+                .map(|disk| disk.used().saturating_sub(mirror_bytes(disk)))
+                .sum();
+            anyhow::ensure!(
+                blocks <= bound.bytes + in_flight,
+                "{} is overfilled: its blocks take {blocks} of {} bytes",
+                self.world.name(host),
+                bound.bytes
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn enlarge(&self) {
+        for host in self.hosts() {
+            self.world.restore_space(host);
+            self.set_limit(host, None);
+        }
+    }
+}
+
+fn mirror_bytes(disk: &MemoryDisk) -> u64 {
+    disk.salvage(recovery::DIRECTORY).used()
+}
