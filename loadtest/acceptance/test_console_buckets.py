@@ -421,6 +421,21 @@ def test_versioning_snapshots_and_object_lock(home: Cluster, operator: BrowserCo
     page.close()
 
 
+def test_unfinished_uploads_are_listed_and_aborted(home: Cluster, operator: BrowserContext) -> None:
+    s3 = home.client()
+    s3.create_bucket(Bucket="abandoned")
+    upload = s3.create_multipart_upload(Bucket="abandoned", Key="film")["UploadId"]
+    s3.upload_part(Bucket="abandoned", Key="film", UploadId=upload, PartNumber=1, Body=bytes(2_000_000))
+    with opened(home, operator, "buckets") as page:
+        expect(page.get_by_text("2.0 MB of unfinished uploads")).to_be_visible()
+    with opened(home, operator, "settings/abandoned") as page:
+        press(page, "Abort old uploads")
+        page.get_by_label("Older than").fill("0")
+        submit(page, "Abort uploads")
+    assert "Uploads" not in s3.list_multipart_uploads(Bucket="abandoned")
+    s3.delete_bucket(Bucket="abandoned")
+
+
 def test_quotas_aliases_other_settings_and_deletion(home: Cluster, operator: BrowserContext) -> None:
     home.ctl("bucket", "create", "scratch")
     home.ctl("bucket", "set-quotas", "scratch", "--max-size", "1GiB")

@@ -5,13 +5,15 @@ import os
 import pathlib
 import shutil
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 from conftest import wait_for
-from machines import ENVIRONMENT, Machine, hayloft
+from k2v_http import K2V
+from machines import ENVIRONMENT, Gateways, Machine, hayloft, parsed
 
 MIB = 1 << 20
 NewMachine = Callable[[str], Machine]
@@ -47,6 +49,7 @@ def is_accepted(operation: Callable[..., Any], key: str, **arguments: Any) -> bo
         operation(Bucket="photos", Key=key, **arguments)
     except ClientError as error:
         assert error.response["Error"]["Code"] == "InsufficientStorage", error
+        assert "disk is full" in error.response["Error"]["Message"]
         return False
     return True
 
@@ -98,6 +101,92 @@ def test_deleting_makes_a_full_disk_writable(small: NewMachine, size: int) -> No
         assert s3.get_object(Bucket="photos", Key=key)["Body"].read() == body
 
 
+def test_deleting_frees_a_disk_that_holds_only_metadata(small: NewMachine) -> None:
+    paris = small("paris")
+    paris.init()
+    gateways = Gateways(paris)
+    s3, k2v = gateways.client(), K2V(gateways, "photos")
+    s3.create_bucket(Bucket="photos")
+    for number in range(30):
+        assert k2v.put("p", str(number), os.urandom(100_000)).status == 204
+    stored = fill(s3, 16_000)
+    wait_for(lambda: k2v.put("p", os.urandom(8).hex(), os.urandom(500_000)).status == 507)
+    assert "MB K2V" in paris.run("bucket", "list").stdout
+    assert k2v.delete_batch([{"partitionKey": "p"}]).status == 200
+    for key in list(stored)[::2]:
+        assert is_accepted(s3.delete_object, key)
+        del stored[key]
+    wait_for(lambda: paris.ctl("status")["health"]["capacity"]["freeBytes"] > 12 * MIB, 90)
+    wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(8 * MIB)))
+    for key, body in stored.items():
+        assert s3.get_object(Bucket="photos", Key=key)["Body"].read() == body
+
+
+def test_the_account_agrees_with_du_and_df_and_its_advice_frees_space(small: NewMachine) -> None:
+    paris = small("paris")
+    paris.init()
+    s3 = client(paris)
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    for hold in ("ON", "OFF"):
+        s3.put_object(Bucket="vault", Key="deed", Body=os.urandom(2_000_000), ObjectLockLegalHoldStatus=hold)
+    upload = s3.create_multipart_upload(Bucket="photos", Key="film")["UploadId"]
+    s3.upload_part(Bucket="photos", Key="film", UploadId=upload, PartNumber=1, Body=os.urandom(12_000_000))
+    other = occupy(paris, leaving=7 * MIB).stat().st_size
+    wait_for(lambda: "2.0 MB is locked" in paris.run("status").stdout)
+    assert "uploads hold 12.0 MB: `hayloft bucket abort-uploads --all`" in paris.run("status").stdout
+    buckets = paris.run("bucket", "list").stdout
+    assert "4.0 MB (2.0 MB locked)" in buckets and "12.0 MB unfinished uploads" in buckets
+
+    of_host = parsed(hayloft("capacity", "--prefix", paris.dir, "--json"))["account"]
+    for account in (of_host, paris.ctl("status")["health"]["nodes"][0]["space"]):
+        used = sum(account[f"{part}Bytes"] for part in ("live", "retained", "metadata", "reclaimable"))
+        disk = shutil.disk_usage(paris.dir)
+        assert used == pytest.approx(disk.used - other, abs=MIB)
+        assert account["freeBytes"] + account["reservedBytes"] == pytest.approx(disk.free, abs=MIB)
+        assert sum(account.values()) == disk.total
+
+    assert paris.run("bucket", "abort-uploads", "--all", "--older-than", "1M").returncode == 2
+    assert paris.ctl("bucket", "abort-uploads", "--all") == {"uploadsDeleted": 0, "uploadsLeft": 1}
+    assert paris.ctl("bucket", "abort-uploads", "photos", "--older-than", "0s")["uploadsDeleted"] == 1
+    wait_for(lambda: free(paris) > 16 * MIB)
+    wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(3 * MIB)))
+
+
+def test_the_status_warns_before_nightly_dumps_fill_a_disk(small: NewMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(ENVIRONMENT, "HAYLOFT_WORKERS_RECOVERY_POINT_INTERVAL", "4s")
+    monkeypatch.setitem(ENVIRONMENT, "HAYLOFT_WORKERS_RECOVERY_POINT_RETENTION", "200s")
+    paris = small("paris")
+    paris.init()
+    s3 = client(paris)
+    while "recovery_point_retention" not in (status := paris.run("status").stdout):
+        assert is_accepted(s3.put_object, "dump", Body=os.urandom(3 * MIB))
+        time.sleep(4)
+    assert "will be full in about" in status
+    assert paris.run("health", "--strict").returncode == 0
+
+
+def test_a_refused_upload_gives_its_space_back(small: NewMachine) -> None:
+    paris = small("paris")
+    paris.init()
+    s3 = client(paris)
+    assert not is_accepted(s3.put_object, "film", Body=os.urandom(50 * MIB))
+    wait_for(lambda: free(paris) > 40 * MIB)
+
+
+def test_a_disk_without_a_free_byte_keeps_its_points_and_names_the_remedy(small: NewMachine) -> None:
+    paris = small("paris")
+    paris.init()
+    s3 = client(paris)
+    s3.put_object(Bucket="photos", Key="cat", Body=b"cat")
+    paris.ctl("recovery-points", "take")
+    occupy(paris, leaving=100_000)
+    wait_for(lambda: "of other files off it" in paris.run("status").stdout)
+    release = paris.run("recovery-points", "release", "--all", "--yes", "--recovery-key-file", paris.recovery_key)
+    assert release.returncode == 1 and "move other files" in release.stdout + release.stderr
+    assert paris.ctl("status")["health"]["nodes"][0]["recovery"]["pointCount"] == 1
+    assert s3.get_object(Bucket="photos", Key="cat")["Body"].read() == b"cat"
+
+
 def test_only_what_frees_space_works_to_the_end(small: NewMachine) -> None:
     paris = small("paris")
     paris.init()
@@ -145,7 +234,8 @@ def test_a_node_catches_up_as_soon_as_its_disk_has_space(small: NewMachine) -> N
     for number in range(20):
         assert is_accepted(s3.put_object, str(number), Body=os.urandom(MIB // 2))
     other.unlink()
-    wait_for(lambda: free(nantes) <= before - 10 * MIB)
+    wait_for(lambda: paris.run("health", "--strict").returncode == 0)
+    assert free(nantes) <= before - 10 * MIB
 
 
 def test_coding_waits_for_the_recovery_points_of_a_full_disk(small: NewMachine) -> None:
@@ -157,6 +247,7 @@ def test_coding_waits_for_the_recovery_points_of_a_full_disk(small: NewMachine) 
     paris.ctl("layout", "config", "--coding", "on")
     paris.ctl("layout", "apply", "--version", paris.ctl("layout", "show")["version"] + 1)
     paris.ctl("layout", "wait")
+    assert "first needs up to 17.8 MB" in paris.run("bucket", "set-class", "photos", "coded").stderr
     paris.ctl("bucket", "set-class", "photos", "coded", "--existing")
     wait_for(lambda: max(map(free, homes)) < 9 * MIB)
     assert s3.get_object(Bucket="photos", Key="film")["Body"].read() == body

@@ -216,6 +216,7 @@ def test_retained_space_is_shown_until_its_point_expires(paris: Machine, browser
     with signed_in(paris, browser, paris.admin_token.strip()) as context:
         page = opened(paris, context, "")
         expect(page.get_by_role("table", name="Recovery points")).to_contain_text(re.compile(r"paris.*ago.*2\.1 MB"))
+        expect(page.get_by_role("table", name="Disk space")).to_contain_text(re.compile(r"paris.*2\.1 MB"))
         check_page(page, "recovery-points")
         expect(opened(paris, context, "cluster").locator(".node")).to_contain_text("2.1 MB of its used space is retained")
 

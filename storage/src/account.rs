@@ -5,9 +5,8 @@ use crate::disk::Space;
 use crate::forecast::{History, Sizes};
 use crate::space::{disk_free, divide_shared_space};
 use crate::workers::Background;
-use hayloft_proto_rpc::message::membership::SpaceReport;
 use hayloft_proto_rpc::message::recovery::RecoveryStatus;
-use hayloft_proto_rpc::resources::{SpaceAccount, SpaceForecast};
+use hayloft_proto_rpc::message::space::{SpaceAccount, SpaceForecast, SpaceReport};
 use std::sync::Arc;
 
 /// A node, with fresh statistics of its disks.
@@ -53,6 +52,11 @@ pub(crate) fn report(measured: &Measured) -> SpaceReport {
         account,
         regular_churn_bytes: history.regular_churn(background.node.env.wall_millis(), &status),
         forecast: forecast(measured, &account, history, status),
+        shortfall_bytes: background
+            .node
+            .rows
+            .metadata_space
+            .shortfall(background.node.rows.engine.is_poisoned()),
         has_missed_writes: background.has_missed_writes(),
     }
 }

@@ -5,7 +5,7 @@
 use crate::meta::{Batch, MetaError, Space, View};
 use hayloft_common::codec::{self, Format};
 use hayloft_proto_rpc::message::recovery::RecoveryStatus;
-use hayloft_proto_rpc::resources::SpaceForecast;
+use hayloft_proto_rpc::message::space::SpaceForecast;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

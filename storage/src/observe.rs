@@ -12,6 +12,7 @@ use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
 };
 use hayloft_common::telemetry::worker::WorkerMetrics;
+use hayloft_proto_rpc::message::space::SpaceReport;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -170,8 +171,7 @@ impl Observer {
             self.commits.failed.set(commits.failed);
         }
         if let Ok(space) = self.machine.space().await {
-            let full_in_secs = space.forecast.map(|forecast| forecast.full_in_secs);
-            self.disks.set_space(&space.account.parts(), full_in_secs, space.regular_churn_bytes);
+            self.update_space_gauges(&space);
         }
         self.update_worker_gauges();
         self.update_recovery_gauges();
@@ -179,6 +179,18 @@ impl Observer {
             Ok(metrics) => text(StatusCode::OK, metrics),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         }
+    }
+
+    fn update_space_gauges(&self, space: &SpaceReport) {
+        let gauges = &self.disks.space;
+        for (kind, bytes) in space.account.parts() {
+            gauges.account.with_label_values(&[kind]).set(gauge(bytes));
+        }
+        match space.forecast {
+            Some(forecast) => gauges.full_in.with_label_values::<&str>(&[]).set(gauge(forecast.full_in_secs)),
+            None => gauges.full_in.reset(),
+        }
+        gauges.regular_churn.with_label_values::<&str>(&[]).set(gauge(space.regular_churn_bytes));
     }
 
     /// Updates the gauges of background work.

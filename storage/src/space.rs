@@ -11,6 +11,8 @@ use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
+const MIN_FREE_BYTES: u64 = 256 << 10;
+
 /// The last measured free space of the metadata file system.
 pub struct MetadataSpace {
     disk: Option<Arc<dyn Disk>>,
@@ -89,6 +91,19 @@ impl MetadataSpace {
     /// Whether a compaction may write this many bytes.
     pub fn has_free_space(&self, bytes: u64) -> bool {
         self.last_measured.lock().as_ref().is_none_or(|last| last.allowance(Priority::Compaction) > bytes)
+    }
+
+    /// If deletions fail for lack of space, the bytes that let them and their compactions work. A failed engine is reopened only with that much.
+    pub(crate) fn shortfall(&self, has_engine_failed: bool) -> Option<u64> {
+        let needed = if has_engine_failed { Priority::Compaction } else { Priority::Deletion };
+        let last = self.last_measured.lock();
+        let last = last.as_ref().filter(|last| last.allowance(needed) == 0)?;
+        Some(last.budget.mirror_rewrite_floor().saturating_sub(last.space.available))
+    }
+
+    /// Whether the engine would fail at its next write. It asks the file system, which needs no disk access.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.file_system().is_some_and(|(_, space)| space.available < MIN_FREE_BYTES)
     }
 
     /// Fails if the file system is too full even for deletions.

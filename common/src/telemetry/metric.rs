@@ -7,6 +7,7 @@ use super::feed::FeedMetrics;
 use super::process;
 use super::recovery::RecoveryMetrics;
 use super::shares::{ClusterShareMetrics, NodeShareMetrics};
+use super::space::SpaceMetrics;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
@@ -373,9 +374,7 @@ pub struct DiskMetrics {
     healthy: IntGaugeVec,
     disk_avail: IntGaugeVec,
     disk_total: IntGaugeVec,
-    account: IntGaugeVec,
-    full_in: IntGaugeVec,
-    regular_churn: IntGauge,
+    pub space: SpaceMetrics,
 }
 
 impl DiskMetrics {
@@ -390,32 +389,8 @@ impl DiskMetrics {
             healthy: by_path("hayloft_disk_healthy", "1 if the data disk accepts reads and writes")?,
             disk_avail: by_path("hayloft_disk_avail_bytes", "Bytes free on the data disk")?,
             disk_total: by_path("hayloft_disk_total_bytes", "Size of the data disk in bytes")?,
-            account: m.int_gauges(
-                "hayloft_space_bytes",
-                "The machine's space: live, retained, metadata, reclaimable, free, reserved and other",
-                &["kind"],
-            )?,
-            full_in: m.int_gauges(
-                "hayloft_space_full_in_seconds",
-                "Estimated time until the node is full; absent if that is over two weeks",
-                &[],
-            )?,
-            regular_churn: m.int_gauge(
-                "hayloft_recovery_regular_churn_bytes",
-                "The part of the recently retained bytes that was also deleted on the days before",
-            )?,
+            space: SpaceMetrics::new(|name, help, labels| m.int_gauges(name, help, labels))?,
         })
-    }
-
-    pub fn set_space(&self, account: &[(&str, u64)], full_in_secs: Option<u64>, regular_churn: u64) {
-        for (kind, bytes) in account {
-            self.account.with_label_values(&[kind]).set(as_gauge(*bytes));
-        }
-        match full_in_secs {
-            Some(secs) => self.full_in.with_label_values::<&str>(&[]).set(as_gauge(secs)),
-            None => self.full_in.reset(),
-        }
-        self.regular_churn.set(as_gauge(regular_churn));
     }
 
     /// Sets the free and total bytes of `volume` (`data` or `metadata`).

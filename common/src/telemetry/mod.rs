@@ -13,6 +13,7 @@ pub mod metric;
 mod process;
 pub mod recovery;
 pub mod shares;
+pub mod space;
 pub mod span;
 pub mod totals;
 pub mod worker;

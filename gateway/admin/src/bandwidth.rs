@@ -4,7 +4,7 @@
 
 use super::Admin;
 use super::announce::{DEADLINE, DOWN_AFTER_SECS};
-use super::health::{Facts, NodeFacts};
+use super::health::{Facts, NodeFacts, is_catching_up, is_writable};
 use futures::future::{join, join_all};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
@@ -77,10 +77,11 @@ fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
     let (blocks, secs) = match report.status.to_fetch {
         Some(backlog) if backlog.blocks > 0 => (backlog.blocks, backlog.secs),
         // The backlog of a full node is unknown: it rejects writes, and discovers the missed ones only through anti-entropy.
-        _ if report.allowed_bytes() == 0 => return None,
+        _ if !is_writable(report) => return None,
         _ => (0, Some(0)),
     };
     let is_syncing = report.is_catching_up
+        || is_catching_up(report)
         || !report.not_serving.is_empty()
         || (layout.roles.contains_key(&id) && report.synced < layout.version);
     Some(CatchUp { blocks, secs, is_syncing })

@@ -43,7 +43,7 @@ pub use monitor::Monitor;
 pub(super) use {
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
-    facts::is_plain_name,
+    facts::{is_catching_up, is_plain_name, is_writable},
     feeds::{feed_problems, unresolved_failures},
     hosts::{has_leave_request, leave_requests},
     links::zone_links,

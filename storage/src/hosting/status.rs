@@ -1,6 +1,7 @@
 //! The JSON of a storage daemon's `/status`, which `hayloft status` shows on a machine without a gateway.
 
-use hayloft_proto_rpc::resources::{Disk, SpaceAccount, TransferRate};
+use hayloft_proto_rpc::message::space::SpaceAccount;
+use hayloft_proto_rpc::resources::{Disk, TransferRate};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

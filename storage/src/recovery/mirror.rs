@@ -153,6 +153,11 @@ impl Mirror {
     /// Expires points, and writes a state if one is due. Call it every few seconds; it does no I/O on an idle node.
     pub async fn step(self: &Arc<Self>) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_loading).await;
+        let space = &self.node.rows.metadata_space;
+        if space.check().is_err() && space.is_exhausted() {
+            // Taking a state writes to the engine, which does not survive a failed write.
+            return Ok(());
+        }
         if let Some(kind) = self.due_state() {
             self.write(&operation, kind).await?;
         }

@@ -43,6 +43,11 @@ impl Service {
         let ids = release_order::verify(&message, authority, self.node.id, &recovery.status().points)
             .map_err(|error| self.forbid(peer, error.to_string()))?;
         if !ids.is_empty() {
+            // Freeing the blocks needs writes. Without them, the points would be lost for nothing.
+            self.node.measure_space().await;
+            if self.node.rows.metadata_space.is_exhausted() {
+                self.node.rows.metadata_space.check()?;
+            }
             recovery.release(&ids).await.map_err(recovery_error)?;
             tracing::warn!(
                 count = ids.len(),
@@ -54,6 +59,16 @@ impl Service {
 
     /// Appends the cause to a `NoSpace` error, and advice if releasing recovery points would free space.
     pub(super) fn with_full_disk_remedy(&self, error: RpcError) -> RpcError {
+        let rows = &self.node.rows;
+        let error = match error {
+            // Another program can fill the disk between two measurements.
+            RpcError::Remote { code: RemoteCode::Io, message }
+                if rows.engine.is_poisoned() && rows.metadata_space.is_exhausted() =>
+            {
+                RpcError::remote(RemoteCode::NoSpace, message)
+            }
+            error => error,
+        };
         match error {
             // A witness uses the same code for its spool, and explains that itself.
             RpcError::Remote { code: code @ RemoteCode::NoSpace, message }

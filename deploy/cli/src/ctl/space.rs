@@ -5,7 +5,7 @@ use super::report::Report;
 use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
-use hayloft_common::config::size::{human_duration, human_size, parse_duration};
+use hayloft_common::config::size::{TimeUnit, human_duration, human_size, parse_duration_in};
 use hayloft_proto::admin::{
     BucketInfo, BucketListItem, CleanedUploads, CleanupIncompleteUploads, ClusterHealth, Endpoint,
     SpaceAccount,
@@ -57,24 +57,17 @@ pub(super) fn conversion_needs(bucket: &BucketInfo, health: &ClusterHealth) -> O
 
 /// Options of `hayloft bucket abort-uploads`.
 #[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("buckets").required(true))]
 pub struct AbortUploads {
     /// Name or id of the bucket
-    #[arg(required_unless_present = "all", conflicts_with = "all")]
+    #[arg(group = "buckets")]
     bucket: Option<String>,
     /// In all buckets
-    #[arg(long)]
+    #[arg(long, group = "buckets")]
     all: bool,
-    /// Only uploads that began at least this long ago; 0s also aborts those in progress
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_age)]
+    /// Only uploads that began at least this long ago, such as 12h or 7d; 0s also aborts those in progress
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = |text: &str| parse_duration_in(text, TimeUnit::Days))]
     older_than: Duration,
-}
-
-/// A bare 7 may be meant as days, and as seconds it would abort uploads in progress.
-fn parse_age(text: &str) -> Result<Duration, String> {
-    match parse_duration(text).map_err(|error| error.to_string())? {
-        age if age.is_zero() || text.contains(char::is_alphabetic) => Ok(age),
-        _ => Err("add a unit, such as 7d or 12h".to_owned()),
-    }
 }
 
 pub(super) async fn abort_uploads(client: &Client, options: &AbortUploads) -> anyhow::Result<Report> {
@@ -99,7 +92,12 @@ pub(super) async fn abort_uploads(client: &Client, options: &AbortUploads) -> an
         aborted += uploads_deleted;
         left += bucket.unfinished_uploads.saturating_sub(uploads_deleted as u64);
     }
-    let mut text = format!("Uploads aborted: {aborted}.\n");
+    let delay = if aborted > 0 {
+        " Their space is freed in the background, by default after 10 minutes."
+    } else {
+        ""
+    };
+    let mut text = format!("Uploads aborted: {aborted}.{delay}\n");
     if left > 0 {
         let age = human_duration(options.older_than);
         let _ = writeln!(

@@ -15,12 +15,16 @@ pub(super) fn free_on_disks(report: &NodeReport) -> u64 {
     writable_disks(report).fold(0, |sum, disk| sum.saturating_add(disk.available))
 }
 
-/// A node's total disk capacity for blocks, in bytes. Space used by other files is excluded if the node reports its own usage.
+/// A node's total disk capacity, in bytes. Space used by other files is excluded if the node reports its own usage.
 pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
-    match report.used_bytes {
-        Some(used) => used.saturating_add(free_on_disks(report)),
-        None => writable_disks(report).fold(0, |sum, disk| sum.saturating_add(disk.total)),
-    }
+    let working = report.status.disks.iter().filter(|disk| disk.healthy || is_full(disk));
+    let total = working.fold(0u64, |sum, disk| sum.saturating_add(disk.total));
+    let Some(for_blocks) = report.used_bytes.map(|used| used.saturating_add(free_on_disks(report))) else {
+        return total;
+    };
+    // Small objects are in the metadata, whose working space adds about half.
+    let for_metadata = report.space.map_or(0, |space| (space.account.metadata_bytes / 2).saturating_mul(3));
+    for_blocks + for_metadata.min(total.saturating_sub(for_blocks))
 }
 
 /// As [`size_of_disks`], within the host's limit.

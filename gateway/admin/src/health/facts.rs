@@ -146,12 +146,12 @@ pub(super) fn writable_disks(report: &NodeReport) -> impl Iterator<Item = &DiskS
 }
 
 /// Whether a node can store both rows and blocks.
-pub(super) fn is_writable(report: &NodeReport) -> bool {
+pub(crate) fn is_writable(report: &NodeReport) -> bool {
     report.metadata_writable && report.allowed_bytes() > 0 && writable_disks(report).next().is_some()
 }
 
 /// Whether a node takes writes again, and still lacks some that it has refused.
-pub(super) fn is_catching_up(report: &NodeReport) -> bool {
+pub(crate) fn is_catching_up(report: &NodeReport) -> bool {
     is_writable(report) && report.space.is_some_and(|space| space.has_missed_writes)
 }
 

@@ -10,7 +10,7 @@ use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
 use super::problems::problems;
 use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
-use super::space::forecast;
+use super::space::{forecast, space_problems};
 use super::spool::{full_spool, witness_status};
 use super::warnings::warnings;
 use hayloft_common::id::NodeId;
@@ -45,8 +45,10 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     let (shares, witness) = (cluster_shares(facts), witness_status(facts));
     let full_witness = witness.as_ref().filter(|witness| witness.spool_state == SpoolState::Full);
     let stats = partition_stats(facts, &states, full_witness.map(|witness| witness.id));
-    let mut problems =
-        [encryption::problems(facts), problems(facts, &states)].into_iter().flatten().collect::<Vec<_>>();
+    let mut problems = [encryption::problems(facts), problems(facts, &states), space_problems(facts)]
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>();
     // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));

@@ -9,7 +9,6 @@ use super::facts::{
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
-use super::space::space_problems;
 use hayloft_common::config::size::human_duration;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
@@ -77,7 +76,6 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     }));
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
         all.extend(disk_failures(&facts.name(id), report));
-        all.extend(space_problems(facts, id, report));
     }
     for (id, node) in &facts.nodes {
         all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));

@@ -1,5 +1,6 @@
 //! Nodes that are full or will be, with the causes and the remedies.
 
+use super::capacity::free_on_disks;
 use super::facts::{Facts, is_full};
 use super::problems::{Problem, problem};
 use hayloft_common::config::size::{human_duration, human_size};
@@ -18,9 +19,19 @@ const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const HOST_LIMIT: &str = "hosting.md#limit-the-space";
 const FORECAST: &str = "space.md#the-forecast";
 
-pub(super) fn space_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem> {
+pub(super) fn space_problems(facts: &Facts) -> Vec<Problem> {
+    let nodes = facts.reports_by_node().filter(|(id, _)| !facts.is_bridge_only(*id));
+    nodes.flat_map(|(id, report)| node_problems(facts, id, report)).collect()
+}
+
+fn node_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem> {
     let (name, mut found) = (facts.name(id), Vec::new());
     let advice = |first: &str| [first, &remedies(facts, id), &other_files(report)].concat();
+    if let Some(bytes) = report.space.and_then(|space| space.shortfall_bytes) {
+        let what = format!("The metadata disk on {name} is full, and refuses even deletions.");
+        let advice = format!("Move at least {} of other files off it, or enlarge it.", human_size(bytes));
+        return vec![problem(DISK_FULL, what, advice)];
+    }
     for disk in &report.status.disks {
         let condition = if disk.healthy {
             low_space(disk.available, disk.total)
@@ -35,9 +46,10 @@ pub(super) fn space_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> 
             )
         }));
     }
-    if let Some(condition) = low_space(report.status.metadata.0, report.status.metadata.1) {
-        let first = "It also holds small objects and K2V items. Delete data, or enlarge it.";
-        let advice = if found.is_empty() { advice(first) } else { first.to_owned() };
+    let (available, total) = report.status.metadata;
+    let is_reported = !found.is_empty() && report.status.disks.iter().all(|disk| disk.total == total);
+    if let Some(condition) = low_space(available, total).filter(|_| !is_reported) {
+        let advice = advice("It also holds small objects and K2V items. Delete data, or enlarge it.");
         found.push(problem(DISK_FULL, format!("The metadata disk on {name} {condition}."), advice));
     }
     found.extend(host_limit_problem(facts, id, report));
@@ -88,9 +100,9 @@ fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
         ZoneRedundancy::Maximum => zones(None).min(copies),
     };
     if layout.roles.len() > copies && zones(Some(id)) >= required {
-        "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
+        "Delete data, enlarge the volume, add a disk or a node, or reduce this node's capacity in the layout."
     } else {
-        "Delete data, add a disk to this node, or add a node to its zone."
+        "Delete data, enlarge the volume, add a disk to this node, or add a node to its zone."
     }
 }
 
@@ -109,13 +121,13 @@ fn remedies(facts: &Facts, id: NodeId) -> String {
     let recovery = facts.report(id).and_then(|report| report.recovery.as_ref());
     let points = recovery.filter(|recovery| recovery.point_count > 0).map(|recovery| {
         format!(
-            " Its recovery points keep deleted data until they expire, now {}. If nothing has to be restored, \
+            " Its recovery points keep deleted data until they expire: {} of blocks so far, and whatever you delete next. If nothing has to be restored, \
              `hayloft recovery-points release --all --node {}` frees that space.",
             human_size(recovery.retained_bytes),
             facts.cli_name(id)
         )
     });
-    let delay = " Deleted blocks are freed after `block_grace`, by default 10 minutes.";
+    let delay = " Deleted blocks are freed after `block_grace`, by default 10 minutes, and those of an interrupted upload after an hour.";
     [Some(buckets.to_owned()), locked, uploads, points, Some(delay.to_owned())]
         .into_iter()
         .flatten()
@@ -125,7 +137,7 @@ fn remedies(facts: &Facts, id: NodeId) -> String {
 /// Names other programs' files, unless they are so small that they may be the file system's overhead.
 fn other_files(report: &NodeReport) -> String {
     let account = report.space.unwrap_or_default().account;
-    if account.other_bytes <= account.reserved_bytes.max(account.live_bytes / 10) {
+    if account.other_bytes <= account.parts().iter().map(|(_, bytes)| bytes / 6).sum() {
         return String::new();
     }
     format!(
@@ -160,7 +172,7 @@ pub(crate) fn forecasts(facts: &Facts) -> Vec<Problem> {
             )
         });
         let report = facts.report(id)?;
-        let remedy = if report.allowed_bytes() <= super::capacity::free_on_disks(report) {
+        let remedy = if report.allowed_bytes() <= free_on_disks(report) {
             "Delete data, or have `hayloft capacity SIZE` run on that machine."
         } else {
             free_space_advice(facts, id)

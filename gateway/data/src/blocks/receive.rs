@@ -12,7 +12,7 @@
 //!
 //! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload is
 //! not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in flight, and
-//! garbage collection later removes what was stored.
+//! garbage collection later removes what was stored. If the cluster is full, the references are deleted at once.
 
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
@@ -68,6 +68,8 @@ pub(crate) struct Received {
 /// The version that the blocks belong to.
 pub(crate) struct Target {
     pub(crate) version: VersionId,
+    /// No other write can use `version`, so its references may be deleted if this one fails.
+    pub(crate) is_new_id: bool,
     pub(crate) owner: BlockOwner,
     pub(crate) class: StorageClass,
     /// Bodies up to this many bytes are stored inline.
@@ -198,6 +200,7 @@ struct Receiver<'a> {
     window: Transfer,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
+    has_manifest: bool,
     /// A lower bound on when the references of stored blocks were last written or renewed.
     since: DualInstant,
     /// The next renewal, by `Env::now`.
@@ -210,7 +213,7 @@ pub(crate) async fn receive(
     blocks: &Arc<Blocks>,
     target: &Target,
     checks: &BodyChecks,
-    mut body: Body,
+    body: Body,
 ) -> DomainResult<Received> {
     if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE && !checks.is_internal) {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
@@ -223,37 +226,22 @@ pub(crate) async fn receive(
         window: blocks.start_transfer(Upload, MIN_PUT_WINDOW),
         digests: None,
         entries: Vec::new(),
+        has_manifest: false,
         since: DualInstant::now(&blocks.rows.env),
         renew_at: blocks.rows.env.now() + HEARTBEAT,
         stall_guard: StallGuard::default(),
     };
-    let mut size = 0u64;
-    let mut buffer: Option<BlockBuffer<'_>> = None;
-    while let Some(mut piece) =
-        receiver.next_piece(&mut body, buffer.as_ref().map(|block| block.memory)).await?
+    let received = receiver.read_body(checks, body).await;
+    // An upload that has stored nothing writes no tombstones, so that retries cannot fill the reserve.
+    if target.is_new_id
+        && matches!(received, Err(DomainError::NoSpace { .. }))
+        && receiver.sends.sent.values().any(Option::is_none)
     {
-        size += piece.len() as u64;
-        check_length(size, checks.length)?;
-        while !piece.is_empty() {
-            if buffer.as_ref().is_some_and(BlockBuffer::is_full) {
-                Box::pin(receiver.send(buffer.take(), false)).await?;
-            }
-            let mut block = match buffer.take() {
-                Some(block) => block,
-                None => {
-                    receiver.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?
-                }
-            };
-            block.take(&mut piece);
-            buffer = Some(block);
-        }
+        // Nodes find a manifest only through a live reference, so one is left for them to collect.
+        let kept = usize::from(receiver.has_manifest);
+        blocks.abandon(target.referrer(), &receiver.entries[kept..]);
     }
-    if let Some(want) = checks.length.filter(|want| *want != size) {
-        return Err(DomainError::IncompleteBody { got: size, want });
-    }
-    let (digests, content) = receiver.finish(size, buffer).await?;
-    check_digests(checks, &digests)?;
-    Ok(Received { size, digests, content })
+    received
 }
 
 fn check_length(size: u64, declared: Option<u64>) -> DomainResult<()> {
@@ -291,6 +279,36 @@ fn check_digests(checks: &BodyChecks, digests: &Digests) -> DomainResult<()> {
 }
 
 impl<'a> Receiver<'a> {
+    async fn read_body(&mut self, checks: &BodyChecks, mut body: Body) -> DomainResult<Received> {
+        let mut size = 0u64;
+        let mut buffer: Option<BlockBuffer<'_>> = None;
+        while let Some(mut piece) =
+            self.next_piece(&mut body, buffer.as_ref().map(|block| block.memory)).await?
+        {
+            size += piece.len() as u64;
+            check_length(size, checks.length)?;
+            while !piece.is_empty() {
+                if buffer.as_ref().is_some_and(BlockBuffer::is_full) {
+                    Box::pin(self.send(buffer.take(), false)).await?;
+                }
+                let mut block = match buffer.take() {
+                    Some(block) => block,
+                    None => {
+                        self.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?
+                    }
+                };
+                block.take(&mut piece);
+                buffer = Some(block);
+            }
+        }
+        if let Some(want) = checks.length.filter(|want| *want != size) {
+            return Err(DomainError::IncompleteBody { got: size, want });
+        }
+        let (digests, content) = self.finish(size, buffer).await?;
+        check_digests(checks, &digests)?;
+        Ok(Received { size, digests, content })
+    }
+
     /// Reads the next chunk while driving sends and renewals. `held_budget` is the budget in which the upload has a claim.
     async fn next_piece(
         &mut self,
@@ -426,7 +444,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
-    async fn finish(self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
+    async fn finish(&mut self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |buffer| buffer.envelope);
             envelope.drain(..block::OVERHEAD);
@@ -439,7 +457,7 @@ impl<'a> Receiver<'a> {
         Box::pin(self.finish_blocks(last)).await
     }
 
-    async fn finish_blocks(mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
+    async fn finish_blocks(&mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.target.defers_single_block
             && self.entries.is_empty()
             && let Some(buffer) = last
@@ -448,7 +466,8 @@ impl<'a> Receiver<'a> {
             return Ok((self.finish_digests().await?, Content::SingleBlock(encoded)));
         }
         self.send(last, true).await?;
-        if self.entries.len() > MAX_ROW_BLOCKS {
+        self.has_manifest = self.entries.len() > MAX_ROW_BLOCKS;
+        if self.has_manifest {
             let (blocks, version, entries) = (self.blocks.clone(), self.target.version, self.entries.clone());
             self.sends.calls.push(Box::pin(async move {
                 blocks.write_manifest(version, &entries).await?;
@@ -459,7 +478,13 @@ impl<'a> Receiver<'a> {
             sent?;
         }
         let digests = self.finish_digests().await?;
-        Ok((digests, Content::Blocks(ReferencedBlocks { blocks: self.entries, since: self.since })))
+        Ok((
+            digests,
+            Content::Blocks(ReferencedBlocks {
+                blocks: std::mem::take(&mut self.entries),
+                since: self.since,
+            }),
+        ))
     }
 
     async fn finish_digests(&mut self) -> DomainResult<Digests> {

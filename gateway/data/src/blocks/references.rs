@@ -63,9 +63,48 @@ fn renewal_failed(error: &DomainError) -> DomainError {
 impl Blocks {
     /// Builds a live reference to a block, dated now.
     pub(crate) fn reference(&self, referrer: Referrer<'_>, block: Hash) -> RowBytes {
+        row_bytes(&self.reference_row(referrer, block))
+    }
+
+    fn reference_row(&self, referrer: Referrer<'_>, block: Hash) -> BlockRefRow {
         let Referrer { version, owner, class } = referrer;
         let created_ms = self.rows.env.wall_millis();
-        row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
+        BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class }
+    }
+
+    /// One row for each distinct block, in batches that each belong to one partition.
+    fn batches(
+        &self,
+        blocks: &[BlockEntry],
+        row_of: impl Fn(Hash) -> RowBytes,
+    ) -> Vec<(Hash, Vec<RowBytes>)> {
+        let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
+        let mut seen = HashSet::default();
+        for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
+            let placement = placement_hash_of_block(&entry.hash);
+            let partition = self.rows.store.partition_of(&placement);
+            let (_, rows) = partitions.entry(partition).or_insert_with(|| (placement, Vec::new()));
+            rows.push(row_of(entry.hash));
+        }
+        partitions
+            .values()
+            .flat_map(|(placement, rows)| rows.chunks(REFER_BATCH).map(|batch| (*placement, batch.to_vec())))
+            .collect()
+    }
+
+    /// Deletes, in the background, the references of a version whose row was never sent. Nodes would keep them for `uncommitted_age`.
+    pub(super) fn abandon(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) {
+        let batches = self.batches(blocks, |block| {
+            row_bytes(&BlockRefRow { deleted: true, ..self.reference_row(referrer, block) })
+        });
+        let store = self.rows.store.clone();
+        self.rows.env.spawn("abandon an upload", async move {
+            for (placement, rows) in batches {
+                if let Err(error) = store.write_rows(placement, WriteMode::Merge, rows).await {
+                    tracing::debug!(%error, "cannot delete the references of a refused upload; they will expire");
+                }
+            }
+        });
     }
 
     /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::re_replicate`] before the version is committed. One
@@ -95,20 +134,11 @@ impl Blocks {
         blocks: &[BlockEntry],
         purpose: RefPurpose,
     ) -> Result<Vec<BlockEntry>, StoreError> {
-        let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
-        let mut seen = HashSet::default();
-        for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
-            let placement = placement_hash_of_block(&entry.hash);
-            let partition = self.rows.store.partition_of(&placement);
-            let (_, rows) = partitions.entry(partition).or_insert_with(|| (placement, Vec::new()));
-            rows.push(self.reference(referrer, entry.hash));
-        }
-        let mut calls = Vec::new();
-        for (placement, rows) in partitions.into_values() {
-            for batch in rows.chunks(REFER_BATCH) {
-                calls.push(self.rows.store.refer_blocks(placement, batch.to_vec(), purpose));
-            }
-        }
+        let batches = self.batches(blocks, |block| self.reference(referrer, block));
+        let calls = batches
+            .into_iter()
+            .map(|(placement, rows)| self.rows.store.refer_blocks(placement, rows, purpose))
+            .collect();
         let mut under_replicated: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
         Ok(blocks.iter().filter(|entry| under_replicated.remove(&entry.hash)).copied().collect())
     }

@@ -155,6 +155,7 @@ impl Objects {
         let shard = Shard { bucket: bucket.id(), index: bucket.shard_of(key) };
         let target = Target {
             version: self.new_version(),
+            is_new_id: false,
             owner: BlockOwner::Converted {
                 bucket: shard.bucket,
                 shard: shard.index,

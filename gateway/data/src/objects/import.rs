@@ -119,6 +119,7 @@ impl Objects {
         let _admitted = self.admit_object(&bucket, &key, size).await?;
         let target = Target {
             version: id,
+            is_new_id: false,
             owner: owner(&bucket, &key),
             class,
             inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),

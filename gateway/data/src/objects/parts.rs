@@ -139,6 +139,7 @@ impl Objects {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
         let target = Target {
             version: self.new_version(),
+            is_new_id: true,
             owner: part_owner(&upload, number),
             class: StorageClass::Standard,
             inline_max: 0,

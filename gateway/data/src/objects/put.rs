@@ -81,6 +81,7 @@ impl Objects {
         let route = commit_route::choose(expected);
         let target = Target {
             version: self.new_version_in(versioning),
+            is_new_id: true,
             owner: owner(&put.bucket, &put.key),
             class,
             inline_max,

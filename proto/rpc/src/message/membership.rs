@@ -3,7 +3,7 @@
 use super::block::ShareStats;
 use super::message;
 use super::recovery::RecoverySummary;
-use crate::resources::{SpaceAccount, SpaceForecast};
+use super::space::SpaceReport;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
@@ -236,16 +236,6 @@ pub struct NodeReport {
     /// Nodes up to release 0.4 omit it.
     #[serde(default)]
     pub space: Option<SpaceReport>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpaceReport {
-    pub account: SpaceAccount,
-    pub forecast: Option<SpaceForecast>,
-    /// The part of [`RecoverySummary::recently_retained_bytes`] that was also deleted on the days before.
-    pub regular_churn_bytes: u64,
-    /// The node has refused writes, and has not yet fetched them all from the others.
-    pub has_missed_writes: bool,
 }
 
 /// The space limit and leave request set by the host of a node's machine.

@@ -15,6 +15,7 @@ pub mod membership;
 pub mod operate;
 pub mod recovery;
 pub mod reseal;
+pub mod space;
 pub mod stale;
 pub mod sync;
 pub mod table;
