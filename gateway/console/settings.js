@@ -41,7 +41,7 @@ const ON_OTHER_TABS = [
 function abortUploads(bucket) {
   const fields = [{ name: "hours", label: "Older than, in hours", type: "number", value: "24" }];
   const text = "Their parts are deleted. A client that is still uploading has to start again.";
-  ask({ title: "Abort unfinished uploads", text, fields, action: "Abort uploads" }, async ({ hours }) => {
+  ask({ title: "Abort unfinished uploads", text, fields, action: "Abort uploads" }, async ({ hours = "" }) => {
     if (!/^\d+$/.test(hours)) throw new Error("Enter a whole number of hours.");
     const request = { bucketId: bucket.info.id, olderThanSecs: Number(hours) * 3600 };
     const { uploadsDeleted } = await act("CleanupIncompleteUploads", request);

@@ -14,6 +14,7 @@ from botocore.exceptions import ClientError
 from conftest import wait_for
 from k2v_http import K2V
 from machines import ENVIRONMENT, Gateways, Machine, hayloft, parsed
+from metrics import scrape
 
 MIB = 1 << 20
 NewMachine = Callable[[str], Machine]
@@ -136,6 +137,8 @@ def test_the_account_agrees_with_du_and_df_and_its_advice_frees_space(small: New
     assert "uploads hold 12.0 MB: `hayloft bucket abort-uploads --all`" in paris.run("status").stdout
     buckets = paris.run("bucket", "list").stdout
     assert "4.0 MB (2.0 MB locked)" in buckets and "12.0 MB unfinished uploads" in buckets
+    metrics = scrape(paris.admin_url)
+    assert (metrics["hayloft_cluster_locked_bytes"], metrics["hayloft_cluster_upload_bytes"]) == (2e6, 12e6)
 
     of_host = parsed(hayloft("capacity", "--prefix", paris.dir, "--json"))["account"]
     for account in (of_host, paris.ctl("status")["health"]["nodes"][0]["space"]):
@@ -162,6 +165,7 @@ def test_the_status_warns_before_nightly_dumps_fill_a_disk(small: NewMachine, mo
         assert is_accepted(s3.put_object, "dump", Body=os.urandom(3 * MIB))
         time.sleep(4)
     assert "will be full in about" in status
+    assert scrape(f"http://127.0.0.1:{paris.metrics_port}")["hayloft_space_full_in_seconds"] > 0
     assert paris.run("health", "--strict").returncode == 0
 
 

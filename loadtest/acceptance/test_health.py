@@ -17,7 +17,7 @@ from metrics import scrape
 # Of errors, repairs and waits there are none while all is well. What is 0 by nature stands here too.
 MAY_REST = re.compile(
     r"error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|"
-    r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_stored_bytes|rejected|"
+    r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_(stored|locked|upload)_bytes|rejected|"
     # Only traffic with other zones is counted.
     r"hayloft_bandwidth_bytes_per_second|"
     # Recovery points are off in this cluster, and its metadata mirror may not be due yet.
@@ -66,8 +66,9 @@ def test_alerts_and_dashboard_ask_for_what_is_there(cluster: Cluster, s3: Any, b
     asked = [alert["expr"] for alert in alerts] + re.findall(r'"expr": "((?:[^"\\]|\\.)*)"', dashboard)
     assert len(asked) > 25
     names = {name for text in asked for name in re.findall(r"\b[a-z]+(?:_[a-z0-9]+){1,}(?=[\[{ )]|$)", text)}
-    # Only a gateway with TLS has a certificate.
-    known = families | {f"{family}_bucket" for family in families} | {"hayloft_certificate_end_seconds"}
+    # Only a gateway with TLS has a certificate, and only a node that is filling up a forecast.
+    conditional = {"hayloft_certificate_end_seconds", "hayloft_space_full_in_seconds"}
+    known = families | {f"{family}_bucket" for family in families} | conditional
     assert names - known - {"histogram_quantile", "role_zone", "api_endpoint", "status_code", "rpc_endpoint"} == set()
     manual = (ROOT / "deploy/docs/monitoring.md").read_text()
     assert re.findall(r"^\| `(Hayloft\w+)`", manual, re.MULTILINE) == [alert["alert"] for alert in alerts]

@@ -189,17 +189,18 @@ def test_a_node_that_lost_its_metadata_is_no_copy(site: Site) -> None:
     assert site.run("health").returncode == 1
 
 
-def test_the_smallest_node_limits_free_space_and_a_dead_disk_has_none(site: Site) -> None:
+def test_the_smallest_node_limits_free_space_while_a_quorum_has_disks(site: Site) -> None:
     ids = three_zones(site)
     capacity = site.health()["capacity"]
     assert 290e6 < capacity["freeBytes"] <= 300e6 and ids["nice"][:8] in capacity["limitedBy"]
     assert site.api("GetClusterStatistics")["dataAvail"] == pytest.approx(capacity["freeBytes"], rel=0.02)
     assert scrape(site.admin["nice"])["hayloft_disk_total_bytes"] == 300e6
-    # A dangling link in its place keeps the node from creating the directory again.
-    (site.dir / "paris/data").rename(site.dir / "paris/unplugged")
-    (site.dir / "paris/data").symlink_to(site.dir / "unmounted/data")
-    wait_for(lambda: site.health()["redundancy"]["copies"] == 2, 30)
-    assert site.health()["capacity"]["freeBytes"] == 0
+    for name, copies, free in [("paris", 2, capacity["freeBytes"]), ("lyon", 1, 0)]:
+        # A dangling link in its place keeps the node from creating the directory again.
+        (site.dir / name / "data").rename(site.dir / name / "unplugged")
+        (site.dir / name / "data").symlink_to(site.dir / "unmounted/data")
+        wait_for(lambda copies=copies: site.health()["redundancy"]["copies"] == copies, 30)
+        assert site.health()["capacity"]["freeBytes"] == free
 
 
 @pytest.fixture

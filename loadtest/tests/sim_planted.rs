@@ -99,7 +99,7 @@ planted! {
     plaintext_accepted: PlaintextAccepted, tiny(), "E4: an invention took effect";
     misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
-    overfilled_conversion: TrimIgnoresPoints, Options { redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
+    overfilled_conversion: TrimIgnoresPoints, Options { seed: 1, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     retire_early: RetireEarly, tiny(), "E5: ";
 }
 

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A comparison checks for a later state once per this many entries.
 const POLL_ENTRIES: u64 = 256;
@@ -102,6 +103,8 @@ pub(super) struct DiskCopy {
     writing: Mutex<Option<u64>>,
     /// The last urgent merge, unless it has succeeded.
     failed_merge: Mutex<Option<FailedMerge>>,
+    /// The working space that the running merge has used.
+    merged_bytes: AtomicU64,
 }
 
 #[derive(Clone, Copy)]
@@ -128,15 +131,22 @@ impl DiskCopy {
             catalog: ArcSwap::from_pointee(catalog.unwrap_or_default()),
             writing: Mutex::default(),
             failed_merge: Mutex::default(),
+            merged_bytes: 0.into(),
         };
-        copy.reserve_working_space(0);
+        copy.reserve_working_space();
         Ok(copy)
     }
 
-    /// Keeps enough space free to merge the whole mirror, of which a merge has already written `used` bytes.
-    fn reserve_working_space(&self, used: u64) {
+    /// Keeps enough space free to merge the whole mirror.
+    fn reserve_working_space(&self) {
         let bytes: u64 = self.catalog.load().groups().flatten().map(|run| run.bytes).sum();
-        self.budget.set_mirror(bytes.saturating_sub(used));
+        self.budget.set_mirror(bytes.saturating_sub(self.merged_bytes.load(Ordering::Relaxed)));
+    }
+
+    fn set_merged_bytes(&self, bytes: u64) {
+        if self.merged_bytes.swap(bytes, Ordering::Relaxed) != bytes {
+            self.reserve_working_space();
+        }
     }
 
     /// The disk's current catalog, from memory. Does no I/O.
@@ -179,7 +189,8 @@ impl DiskCopy {
         let mut later_runs = Vec::new();
         let mut write_later = || {
             if let Some((later, changes)) = take_later() {
-                later_runs.push((self.write_changes(&later, &changes)?, later));
+                later_runs
+                    .push((self.write_changes(&later, &changes, self.budget.mirror_rewrite_floor())?, later));
             }
             Ok(())
         };
@@ -210,7 +221,9 @@ impl DiskCopy {
             runs.clear();
         }
         let mut written = match backlog {
-            Backlog::Changes(changes) => self.write_changes(update, changes),
+            Backlog::Changes(changes) => {
+                self.write_changes(update, changes, self.budget.floor(Priority::Maintenance))
+            }
             _ => self.write_differences(update, &runs, scans.first, poll),
         };
         if let Err(RecoveryError::Damaged(damage)) = &written {
@@ -226,14 +239,14 @@ impl DiskCopy {
         &self,
         update: &Update,
         changes: &[Arc<Changes>],
+        floor: u64,
     ) -> Result<Option<RunInfo>, RecoveryError> {
         // Newest first, so that the stable sort puts the last change of each key before the others.
         let newest_first = changes.iter().flat_map(|changes| &changes.list).rev();
         let mut sorted: Vec<_> = newest_first.map(|(space, key, value)| (*space, &key[..], value)).collect();
         sorted.sort_by_key(|(space, key, _)| (space.tag(), *key));
         sorted.dedup_by_key(|(space, key, _)| (*space, *key));
-        let mut writer =
-            RunWriter::new(&*self.disk, update.state.id, self.budget.floor(Priority::Maintenance));
+        let mut writer = RunWriter::new(&*self.disk, update.state.id, floor);
         for (space, key, value) in sorted {
             writer.add(&space.tagged(key), value.as_deref())?;
         }
@@ -324,13 +337,15 @@ impl DiskCopy {
         *merging = Some(id);
         let entries = self.read(&inputs);
         drop(merging);
-        let merged =
-            self.write_merged(id, entries, has_oldest).inspect_err(|_| self.reserve_working_space(0))?;
+        let merged = self.write_merged(id, entries, has_oldest).inspect_err(|_| self.set_merged_bytes(0))?;
         let mut merging = self.writing.lock();
         *merging = None;
         let mut catalog = (*self.catalog()).clone();
         catalog.replace_runs(&inputs, merged);
-        self.save(catalog, None)?;
+        let saved = self.save(catalog, None);
+        // Only now are the inputs removed.
+        self.set_merged_bytes(0);
+        saved?;
         if is_urgent || has_oldest {
             *self.failed_merge.lock() = None;
         }
@@ -345,13 +360,10 @@ impl DiskCopy {
     ) -> Result<Option<RunInfo>, RecoveryError> {
         let mut writer = RunWriter::new(&*self.disk, id, self.budget.mirror_rewrite_floor());
         while let Some((key, value)) = entries.next()? {
-            let before = writer.written_bytes();
             if value.is_some() || !has_oldest {
                 writer.add(&key, value.as_deref())?;
             }
-            if writer.written_bytes() > before {
-                self.reserve_working_space(writer.written_bytes());
-            }
+            self.set_merged_bytes(writer.written_bytes());
         }
         writer.finish()
     }
@@ -362,7 +374,7 @@ impl DiskCopy {
         catalog.save(&*self.disk).map_err(&io_error)?;
         let listed = catalog.run_sizes();
         self.catalog.store(Arc::new(catalog));
-        self.reserve_working_space(0);
+        self.reserve_working_space();
         for id in self.run_files().map_err(&io_error)? {
             if !listed.contains_key(&id) && Some(id) != merging {
                 self.disk.remove(&run_path(id)).map_err(&io_error)?;
