@@ -9,21 +9,28 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 once=${1:-}
+case $* in
+'' | --once) ;;
+*) sed -n '2,/^[^#]/s/^# \?//p' deploy/scripts/quickstart.sh >&2; exit 2 ;;
+esac
 dir=hayloft-dev
+programs=$(realpath -m "${CARGO_TARGET_DIR:-target}/quick")
+trap 'exit 130' INT
 for tool in cargo cc make curl python3; do
-    command -v "$tool" >/dev/null || { echo "$tool is missing: install it, then run this again" >&2; exit 1; }
+    command -v "$tool" >/dev/null || { echo "$tool is not on PATH: install it or add its directory, then run this again" >&2; exit 1; }
 done
 mkdir -p "$dir"
 
 # Unoptimised and without jemalloc, so that it builds quickly; use --release for a program to install. Huge pages speed up the compiler.
 MALLOC_CONF=thp:always,metadata_thp:always cargo build --profile quick --locked -p hayloft --no-default-features
-rm -f "$dir/cluster.json"
-"${CARGO_TARGET_DIR:-target}/quick/hayloft" dev --dir "$dir" &
+# An older cluster.json is left from a crash, or belongs to a cluster that still runs.
+touch "$dir/started"
+"$programs/hayloft" dev --dir "$dir" &
 dev=$!
-trap 'kill -TERM $dev 2>/dev/null; wait $dev 2>/dev/null || true' EXIT
+trap 'kill -TERM $dev 2>/dev/null || true; wait $dev 2>/dev/null || true' EXIT
 for _ in $(seq 600); do
-    [ -s "$dir/cluster.json" ] && break
-    kill -0 $dev || exit 1
+    [ -s "$dir/cluster.json" ] && [ "$dir/cluster.json" -nt "$dir/started" ] && break
+    kill -0 $dev 2>/dev/null || exit 1
     sleep 0.1
 done
 
@@ -41,5 +48,6 @@ cmp "$dir/hay" "$dir/hay.back"
 rm "$dir/hay" "$dir/hay.back"
 echo "A file of 5 MB went to $url/$bucket/hay on three nodes and came back the same."
 [ "$once" = --once ] && exit 0
-echo "The cluster keeps running; Ctrl-C stops it."
+printf 'For the commands above, run this in another terminal first: export PATH=%q:$PATH\n' "$programs"
+echo "This trial cluster has one gateway, and no recovery points. It keeps running; Ctrl-C stops it."
 wait $dev
