@@ -82,7 +82,7 @@ def test_a_daemon_exports_the_metrics_that_are_listed(role: str, title: str, clu
         for name, kind, sample in families
     }
     assert exported == {name: listed.get(name) for name in exported}
-    # These depend on a certificate, a forecast, or a count in the background. Metrics with labels depend on the traffic so far.
+    # These depend on a certificate, a forecast or a background count. Metrics with labels depend on the traffic so far.
     conditional = {"hayloft_certificate_end_seconds", "hayloft_space_full_in_seconds"}
     conditional |= {f"hayloft_cluster_{kind}_bytes" for kind in ("stored", "locked", "upload")}
     assert {name for name, (_, labels) in listed.items() if not labels} - conditional <= set(exported)
