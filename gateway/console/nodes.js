@@ -23,6 +23,19 @@ export function namesOf(nodes) {
   return (id) => names.get(id) ?? id.slice(0, 16);
 }
 
+/**
+ * The nodes that are more than bridges, sorted by name.
+ * @template {{id: string}} T
+ * @param {T[]} nodes
+ * @param {Api.Node[]} known
+ */
+export function storageNodes(nodes, known) {
+  const nameOf = namesOf(known);
+  return nodes
+    .filter(({ id }) => !known.some((node) => node.id === id && node.bridgeOnly))
+    .sort((a, b) => nameOf(a.id).localeCompare(nameOf(b.id), "en", { numeric: true }));
+}
+
 /** @param {Api.GatewayStatus} gateway */
 export function gatewayName({ machine, hostname, id }) {
   return machine || hostname || id.slice(0, 16);

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { duration, size } from "./format.js";
-import { namesOf } from "./nodes.js";
+import { namesOf, storageNodes } from "./nodes.js";
 import { card, copyable, manualLink, table } from "./ui.js";
 
 const COLUMNS = ["Node", "Points", "Oldest", "Newest", "Next", ">Retained", "~>Metadata"];
@@ -36,8 +36,7 @@ function cells({ state, recovery }) {
  */
 export function recoveryPointsCard({ nodes: all = [], partitions }, known) {
   const nameOf = namesOf(known);
-  const nodes = all.filter(({ id }) => !known.some((node) => node.id === id && node.bridgeOnly));
-  nodes.sort((a, b) => nameOf(a.id).localeCompare(nameOf(b.id), "en", { numeric: true }));
+  const nodes = storageNodes(all, known);
   const summaries = nodes.flatMap(({ recovery }) => recovery ?? []);
   if (!partitions || !summaries.length) return null;
   const isInUse = summaries.some(({ isEnabled, pointCount }) => isEnabled || pointCount > 0);

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { size } from "../format.js";
-import { namesOf } from "../nodes.js";
+import { namesOf, storageNodes } from "../nodes.js";
 import { card, manualLink, table } from "../ui.js";
 
 /** @type {[string, keyof Api.SpaceAccount][]} */
@@ -29,12 +29,9 @@ function bucketTotals({ bytes, lockedBytes, uploadBytes }) {
  */
 export function spaceCard({ nodes = [], partitions, stored }, known) {
   const nameOf = namesOf(known);
-  const rows = nodes
-    .filter(({ id }) => !known.some((node) => node.id === id && node.bridgeOnly))
-    .sort((a, b) => nameOf(a.id).localeCompare(nameOf(b.id), "en", { numeric: true }))
-    .flatMap(({ id, space }) =>
-      space ? [[h("strong", {}, nameOf(id)), ...PARTS.map(([, part]) => size(space[part]))]] : [],
-    );
+  const rows = storageNodes(nodes, known).flatMap(({ id, space }) =>
+    space ? [[h("strong", {}, nameOf(id)), ...PARTS.map(([, part]) => size(space[part]))]] : [],
+  );
   if (!partitions || !rows.length) return null;
   return card(
     "Disk space",

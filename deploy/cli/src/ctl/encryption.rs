@@ -7,6 +7,7 @@
 use super::find::confirm;
 use super::layout_text::show_warnings;
 use super::progress::time_left;
+use super::recovery_points::has_recovery_points;
 use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
 use super::signer::{Signer, check_plan};
 use super::table::{Table, printable};
@@ -161,7 +162,7 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
     // Requesting the statistics makes the gateway recount the stored bytes, which the health response below reports.
     client.get(Endpoint::GetClusterStatistics, &[]).await?;
     let health = client.cluster_health().await?;
-    let (Some(stored), Some(capacity)) = (health.stored, health.capacity) else {
+    let (Some(stored), Some(capacity)) = (&health.stored, &health.capacity) else {
         anyhow::bail!(
             "cannot tell whether the encrypted objects would fit. Check `hayloft status`, or add --ignore-space"
         );
@@ -176,14 +177,9 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
         human_size(needed),
         human_size(usable)
     );
-    let has_recovery_points = health
-        .nodes
-        .iter()
-        .filter_map(|node| node.recovery.as_ref())
-        .any(|recovery| recovery.point_count > 0);
     let free = capacity.coded.map_or(capacity.free_bytes, |coded| coded.free_bytes);
     anyhow::ensure!(
-        !has_recovery_points || needed <= free.saturating_sub(usable / 10),
+        !has_recovery_points(&health) || needed <= free.saturating_sub(usable / 10),
         "nothing was changed, because recovery points keep the plaintext, and the encrypted objects may not fit beside it. They take \
          up to {} of {} free, and a tenth of the space must stay free. Add disks, or run `hayloft recovery-points release --all`. \
          If the objects compress well, add --ignore-space",

@@ -218,6 +218,10 @@ pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> 
     format!("\n{}", summaries(nodes))
 }
 
+pub(super) fn has_recovery_points(health: &ClusterHealth) -> bool {
+    health.nodes.iter().filter_map(|node| node.recovery.as_ref()).any(|recovery| recovery.point_count > 0)
+}
+
 /// Returns a recovery point's ID and its time in milliseconds, which identify the point in a signed request to release (delete) it.
 fn id_and_time(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
     let taken_ms =

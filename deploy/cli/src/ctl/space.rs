@@ -1,6 +1,7 @@
 //! The account of disk space in `hayloft status` and `hayloft capacity`, and `hayloft bucket abort-uploads`.
 
 use super::find::{bucket_label, find_exact_bucket};
+use super::recovery_points::has_recovery_points;
 use super::report::Report;
 use super::table::{Table, printable};
 use crate::client::Client;
@@ -34,18 +35,13 @@ pub(crate) fn accounts(accounts: impl IntoIterator<Item = (String, SpaceAccount)
 
 /// What converting a bucket's objects to the coded class needs while recovery points retain their whole copies.
 pub(super) fn conversion_needs(bucket: &BucketInfo, health: &ClusterHealth) -> Option<String> {
-    let has_points = health
-        .nodes
-        .iter()
-        .filter_map(|node| node.recovery.as_ref())
-        .any(|recovery| recovery.point_count > 0);
     let (needed, free) = (bucket.bytes / 2, health.capacity.as_ref()?.free_bytes);
     let consequence = if needed > free {
         " If the nodes fill up, uploads fail until the points expire: `hayloft recovery-points release --all` avoids that."
     } else {
         ""
     };
-    (has_points && bucket.has_coding && needed > 0).then(|| {
+    (has_recovery_points(health) && bucket.has_coding && needed > 0).then(|| {
         format!(
             "recovery points retain the whole copies, so converting the existing objects (--existing) first needs up to {} of the {} that \
              is free.{consequence}",

@@ -11,10 +11,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{
-    Monitor, Problem, assess, feed_problems, forecasts, leave_requests, recovery_warnings,
-    unresolved_failures,
-};
+use super::health::{Monitor, Problem, alerting_warnings, assess, feed_problems, unresolved_failures};
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
@@ -207,13 +204,7 @@ impl Alerts {
         let to_alert =
             |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
         observation.lingering = failures.map(to_alert).collect();
-        observation.problems.extend(
-            recovery_warnings(&facts)
-                .into_iter()
-                .chain(leave_requests(&facts))
-                .chain(forecasts(&facts))
-                .map(to_alert),
-        );
+        observation.problems.extend(alerting_warnings(&facts).map(to_alert));
         tracker.observe(self.now(), observation);
         health
     }

@@ -3,7 +3,7 @@
 //! New data spreads evenly over the partitions, and each node stores a fixed fraction of them. So the node that fills up first limits the
 //! whole cluster, however much the others have left. A witness keeps no blocks, so it limits only metadata.
 
-use super::facts::{Facts, is_full, is_writable, writable_disks};
+use super::facts::{Facts, is_writable, working_disks, writable_disks};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, write_quorum};
 use hayloft_common::schema::StorageClass;
@@ -17,8 +17,7 @@ pub(super) fn free_on_disks(report: &NodeReport) -> u64 {
 
 /// A node's total disk capacity, in bytes. Space used by other files is excluded if the node reports its own usage.
 pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
-    let working = report.status.disks.iter().filter(|disk| disk.healthy || is_full(disk));
-    let total = working.fold(0u64, |sum, disk| sum.saturating_add(disk.total));
+    let total = working_disks(report).fold(0u64, |sum, disk| sum.saturating_add(disk.total));
     let Some(for_blocks) = report.used_bytes.map(|used| used.saturating_add(free_on_disks(report))) else {
         return total;
     };
@@ -41,8 +40,7 @@ pub(super) fn has_outgrown(report: &NodeReport, capacity: u64) -> bool {
 
 /// The nodes without a working disk, if every partition has a write quorum without them.
 fn bypassed_nodes(facts: &Facts) -> Vec<NodeId> {
-    let has_no_disk =
-        |report: &NodeReport| !report.status.disks.iter().any(|disk| disk.healthy || is_full(disk));
+    let has_no_disk = |report: &NodeReport| working_disks(report).next().is_none();
     let failed: Vec<NodeId> = facts
         .nodes
         .iter()

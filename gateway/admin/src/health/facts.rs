@@ -145,6 +145,11 @@ pub(super) fn writable_disks(report: &NodeReport) -> impl Iterator<Item = &DiskS
     report.status.disks.iter().filter(|disk| disk.healthy)
 }
 
+/// The data disks of a node that take writes, or would if they had space.
+pub(super) fn working_disks(report: &NodeReport) -> impl Iterator<Item = &DiskStatus> {
+    report.status.disks.iter().filter(|disk| disk.healthy || is_full(disk))
+}
+
 /// Whether a node can store both rows and blocks.
 pub(crate) fn is_writable(report: &NodeReport) -> bool {
     report.metadata_writable && report.allowed_bytes() > 0 && writable_disks(report).next().is_some()

@@ -10,7 +10,7 @@ use hayloft_proto::admin::ClusterHealth;
 const MANUAL_SECTION: &str = "hosting.md#leave-the-cluster";
 
 /// Returns a warning for each node that is leaving. Stale reports count too, because the host may already have switched the node off.
-pub(crate) fn leave_requests(facts: &Facts) -> Vec<Problem> {
+pub(super) fn leave_requests(facts: &Facts) -> Vec<Problem> {
     let requests = facts.nodes.iter().filter(|(_, node)| !node.removed).filter_map(|(id, node)| {
         let hosting = node.report.as_ref()?.hosting.filter(|hosting| hosting.is_leaving)?;
         let what = format!("The host of {} wants to leave the cluster.", facts.name(*id));

@@ -18,7 +18,7 @@ const MASS_DELETION: (u64, u64) = (4, 100_000_000);
 const MIRROR: &str = "recovery-points.md#the-metadata-mirror";
 const RANSOMWARE: &str = "recovery-points.md#recover-from-ransomware";
 
-pub(crate) fn recovery_warnings(facts: &Facts) -> Vec<Problem> {
+pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Problem> {
     let mirrors = facts
         .reports_by_node()
         .filter_map(|(id, report)| stale_mirror(&facts.name(id), report.recovery.as_ref()?));

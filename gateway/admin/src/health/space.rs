@@ -154,7 +154,7 @@ pub(super) fn forecast(facts: &Facts, id: NodeId) -> Option<SpaceForecast> {
 }
 
 /// Warnings that do not degrade the cluster's status, but are sent as alerts.
-pub(crate) fn forecasts(facts: &Facts) -> Vec<Problem> {
+pub(super) fn forecasts(facts: &Facts) -> Vec<Problem> {
     let warning = |id: NodeId| {
         let SpaceForecast { full_in_secs, interval_secs, growth_bytes, churn_bytes } = forecast(facts, id)?;
         let time = |secs| human_duration(Duration::from_secs(secs));
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn usable_space_is_zero_only_if_uploads_fail() {
+    fn failed_disks_leave_usable_space_while_a_quorum_works() {
         let mut facts = cluster(&[0, 1, 2], 3);
         report(&mut facts, 2).used_bytes = Some(101 * GB);
         assert!(assess(&facts).warnings[0].contains("--capacity 201000MB"));

@@ -24,19 +24,18 @@ const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 /// The consecutive errors of a worker that cause a warning.
 const WORKER_ERROR_THRESHOLD: u32 = 3;
 
+/// The warnings that are also sent as alerts.
+pub(crate) fn alerting_warnings(facts: &Facts) -> impl Iterator<Item = Problem> {
+    recovery_warnings(facts).into_iter().chain(leave_requests(facts)).chain(forecasts(facts))
+}
+
 /// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
     let with_manual = |manual: &'static str| move |text: String| (manual, text);
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
-    all.extend(
-        recovery_warnings(facts)
-            .into_iter()
-            .chain(leave_requests(facts))
-            .chain(forecasts(facts))
-            .map(to_warning),
-    );
+    all.extend(alerting_warnings(facts).map(to_warning));
     let layout_issues = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(layout_issues.into_iter().chain(shared_zone_warning(newest)).map(with_manual("layout.md")));
     all.extend(disk_majority_warning(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
