@@ -19,7 +19,7 @@
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.3; upgrades a cluster under load from each, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
-#   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
+#   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible, Iceberg and Delta Lake; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     migration, export and replication with the real Garage, MinIO and SeaweedFS; needs them and mc on PATH, or micromamba
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
 set -euo pipefail
@@ -224,7 +224,7 @@ apps)
     [ -x "$apps/bin/python" ] || python3 -m venv "$apps"
     # aiobotocore accepts only a few versions of botocore, which pip does not find by itself.
     "$apps/bin/pip" install --quiet --disable-pip-version-check boto3==1.44.21 aiobotocore==3.11.0 'python-dateutil<3' \
-        ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1'
+        ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1' deltalake==1.7.0
     opentofu "$PWD/target/opentofu"
     HAYLOFT_APPS=$apps client_tests apps -k test_apps "$@"
     ;;

@@ -1,4 +1,4 @@
-"""Programs that build on S3: OpenTofu, Ansible, Iceberg. `deploy/scripts/test.sh apps` installs and runs them."""
+"""Programs that build on S3: OpenTofu, Ansible, Iceberg, Delta. `deploy/scripts/test.sh apps` installs and runs them."""
 
 import os
 import pathlib
@@ -8,11 +8,13 @@ from collections.abc import Iterator
 import pytest
 from conftest import Cluster, run, wait_for
 
-# A virtual environment with Ansible and Iceberg.
+# A virtual environment with Ansible, Iceberg and Delta Lake.
 APPS = os.environ.get("HAYLOFT_APPS")
 TOFU = os.environ.get("HAYLOFT_TOFU", "tofu")
 # A directory that holds the AWS provider in the layout of `tofu init -plugin-dir`.
 PLUGINS = os.environ.get("HAYLOFT_TOFU_PLUGINS")
+# How often each writer appends to the Delta table.
+DELTA_ROUNDS = os.environ.get("HAYLOFT_DELTA_ROUNDS", "50")
 FILES = pathlib.Path(__file__).parent / "apps"
 
 pytestmark = pytest.mark.skipif(not APPS, reason="HAYLOFT_APPS is not set: deploy/scripts/test.sh apps")
@@ -65,3 +67,11 @@ def test_ansibles_modules(home: Cluster, tmp_path: pathlib.Path) -> None:
 
 def test_an_iceberg_table_with_credentials_of_its_catalogue(home: Cluster, tmp_path: pathlib.Path) -> None:
     run([f"{APPS}/bin/python", str(FILES / "iceberg.py"), str(tmp_path)], home.env())
+
+
+def test_no_version_of_a_delta_table_changes_under_concurrent_appends(own_cluster: Cluster) -> None:
+    own_cluster.options["gateways"] = 3
+    cluster = own_cluster.start()
+    # Each process names its own gateway, which the environment must not override.
+    env = {name: value for name, value in cluster.env().items() if name != "AWS_ENDPOINT_URL"}
+    run([f"{APPS}/bin/python", str(FILES / "delta.py"), DELTA_ROUNDS, *cluster.s3["endpoints"]], env)
