@@ -67,8 +67,11 @@ fn usable_space_limit(
     bytes: impl Fn(u64, Option<&NodeReport>) -> Option<u64>,
 ) -> Option<(u64, NodeId)> {
     let layout = &facts.layout.current;
+    let bypassed = bypassed_nodes(facts);
     let limits = layout.roles.iter().filter_map(|(id, role)| {
-        let bytes = bytes(role.capacity, facts.nodes.get(id).and_then(|node| node.report.as_deref()))?;
+        // A bypassed node counts like one that is down, because it takes its share again once it has a disk.
+        let node = facts.nodes.get(id).filter(|_| !bypassed.contains(id));
+        let bytes = bytes(role.capacity, node.and_then(|node| node.report.as_deref()))?;
         let usable = (2 * u128::from(bytes) * layout.partitions() as u128)
             .checked_div(u128::from(half_copies(*id)))?;
         Some((u64::try_from(usable).unwrap_or(u64::MAX), *id))
@@ -79,8 +82,7 @@ fn usable_space_limit(
 /// Free and total bytes if only `class` is stored, and the node that fills first.
 fn space(facts: &Facts, class: StorageClass) -> Option<(u64, u64, NodeId)> {
     let by_node = facts.layout.current.halves_by_node(class, None);
-    let bypassed = bypassed_nodes(facts);
-    let half_copies = |id: NodeId| by_node.get(&id).copied().filter(|_| !bypassed.contains(&id)).unwrap_or(0);
+    let half_copies = |id: NodeId| by_node.get(&id).copied().unwrap_or(0);
     let size = |capacity: u64, report: &NodeReport| {
         offered_bytes(report).min(if has_outgrown(report, capacity) { u64::MAX } else { capacity })
     };

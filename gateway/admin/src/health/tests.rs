@@ -340,6 +340,20 @@ proptest! {
 }
 
 #[test]
+fn a_failed_disk_never_adds_usable_space() {
+    let zones = [4, 1, 0, 4, 1, 1];
+    for (copies, failed) in
+        [1, 2, 3, 5].into_iter().flat_map(|copies| (0..zones.len()).map(move |n| (copies, n)))
+    {
+        let mut facts = cluster(&zones, copies);
+        let before = assess(&facts).capacity.unwrap();
+        report(&mut facts, failed).status.disks = vec![disk(GB, false)];
+        let after = assess(&facts).capacity.unwrap();
+        assert!(after.total_bytes <= before.total_bytes, "{copies} copies, node {failed}");
+    }
+}
+
+#[test]
 fn an_unfinished_upgrade_is_one_warning_that_names_each_member_once() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let members = vec![OldMember::Gateway { id: id(7), host: "lyon".into() }];
