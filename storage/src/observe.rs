@@ -256,7 +256,7 @@ fn health_line(state: ClusterState) -> &'static str {
             "unassigned: this node is connected, but has no role in a layout. See `hayloft layout assign`."
         }
         ClusterState::Full => {
-            "full: this node uses all the space that its host offers. See `hayloft capacity`."
+            "full: this node uses all the space that its disks or its host offer. See `hayloft capacity`."
         }
         ClusterState::Refilling => {
             "refilling: this node is fetching its data from other nodes and does not count as a copy yet."

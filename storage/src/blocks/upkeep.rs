@@ -45,6 +45,14 @@ impl BlockStore {
         self.0.disks.read().volumes.values().map(describe).collect()
     }
 
+    /// Whether new data is refused for lack of space: the host's limit is reached, or all disks that work are full.
+    pub(crate) fn is_full(&self) -> bool {
+        let states: Vec<Health> =
+            self.0.disks.read().volumes.values().map(|volume| volume.health()).collect();
+        self.space_limit().is_reached()
+            || states.contains(&Health::Full) && !states.contains(&Health::Healthy)
+    }
+
     /// The preferred disk for a block: the first writable one in placement order.
     pub fn preferred(&self, hash: &Hash) -> Option<DiskId> {
         self.order(hash).first().map(|volume| volume.id)

@@ -40,7 +40,7 @@ pub(crate) fn cluster_state(background: &Background) -> ClusterState {
         ClusterState::CutOff
     } else if !layout.has_role(control.id) {
         ClusterState::Unassigned
-    } else if node.blocks.store.space_limit().is_reached() {
+    } else if node.blocks.store.is_full() {
         ClusterState::Full
     } else if is_behind || background.has_missed_writes() || !control.not_serving().is_empty() {
         ClusterState::Refilling

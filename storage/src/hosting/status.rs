@@ -32,7 +32,7 @@ pub enum ClusterState {
     New,
     CutOff,
     Unassigned,
-    /// The machine's space limit is reached.
+    /// The machine's space limit is reached, or the node's disks are full.
     Full,
     Refilling,
     Unreachable,

@@ -8,7 +8,7 @@ use crate::instance::Instance;
 use hayloft_common::config::bandwidth::human_rate;
 use hayloft_common::config::hosting::HostSettings;
 use hayloft_common::config::size::human_size;
-use hayloft_proto::admin::{Disk, TransferRate};
+use hayloft_proto::admin::TransferRate;
 use hayloft_storage::hosting::status::{ClusterState, HostStatus, LeaveProgress, PeerConnection, SpaceUsage};
 use serde_json::json;
 
@@ -73,12 +73,11 @@ pub(super) fn status(status: &HostStatus) -> String {
 
 fn state(status: &HostStatus) -> String {
     let has_bad_disk = status.disks.iter().any(|disk| disk.trouble.is_some());
-    let is_full = |disk: &Disk| disk.trouble.as_ref().is_some_and(|trouble| trouble.starts_with("full"));
     match status.state {
         ClusterState::Removed => "removed. The owner has removed this machine from the cluster.",
         ClusterState::New => "cut off. It has not reached another node yet, and has no layout.",
         ClusterState::CutOff => "cut off. It cannot reach any other storage node: check the internet connection, then ask the owner.",
-        _ if has_bad_disk && status.disks.iter().all(is_full) => "full. It takes no new data until the owner frees space, or its disks are enlarged.",
+        ClusterState::Full if status.disks.iter().all(|disk| disk.trouble.is_some()) => "full. It takes no new data until the owner frees space, or its disks are enlarged.",
         _ if has_bad_disk => "degraded. A disk takes no new data: see below.",
         ClusterState::Unassigned => "connected, without a role in the layout. It receives no data.",
         ClusterState::Full => "full. It takes no new data until the owner frees space, or you run `hayloft capacity SIZE`.",
