@@ -17,6 +17,7 @@
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
+#   deploy/scripts/test.sh porcupine  two histories of real processes under faults, checked by Porcupine; needs Go
 #   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.3; upgrades a cluster under load from each, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible, Iceberg and Delta Lake; needs micromamba for the first two
@@ -160,7 +161,7 @@ fuzz() {
 # A suite that fails does not stop the others, because a rerun takes hours.
 release_suites() {
     local suite failed=()
-    for suite in dependencies charts long upgrade processes moving apps rust-sdk packages arm64 fuzz simulator; do
+    for suite in dependencies charts long upgrade processes porcupine moving apps rust-sdk packages arm64 fuzz simulator; do
         step $suite
         deploy/scripts/test.sh $suite || failed+=("$suite")
     done
@@ -208,6 +209,14 @@ rust-sdk)
         --target-dir target/clients/rust
     ;;
 processes) build; processes ;;
+porcupine)
+    build
+    for reads in "" --monotonic; do
+        step "Porcupine $reads"
+        "$programs/hayloft-loadtest" chaos --minutes "${1:-5}" --history "$programs/history.jsonl" $reads
+        go -C loadtest/porcupine run . <"$programs/history.jsonl"
+    done
+    ;;
 upgrade)
     client_tools
     build

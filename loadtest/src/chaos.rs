@@ -1,19 +1,22 @@
 //! Random faults on a cluster of real processes, during a mixed load and layout changes, verified by the same checkers
 //! as the simulation.
 //!
-//! Requests may fail. The test fails on a stale or wrong read, a wrong listing, a lost write, a resurrected object, or a
-//! cluster that does not recover by itself. After data is destroyed, no more is destroyed until the cluster has recovered.
+//! Requests may fail. The test fails on a stale or wrong read, a wrong listing, a lost write, a resurrected object, a
+//! contended object whose history is not linearizable, or a cluster that does not recover by itself. After data is destroyed, no more is destroyed until the cluster has recovered.
 //!
 //! The test runs in rounds. Clients stop at the end of each, and the history so far is checked and discarded.
 
 use crate::faults::{Preset, Schedule, verdict};
 use crate::testbed::{Load, Shape, Testbed, TestbedArgs, check_history, check_listing, read_keys, verify};
-use crate::workload::{Keys, Mix, WorkloadContext};
+use crate::workload::{Contenders, Keys, Mix, Record, WorkloadContext, check_order};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use hayloft_common::env::Env;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -21,6 +24,8 @@ use std::time::Duration;
 const ROUNDS_PER_SET: u64 = 3;
 /// The test waits for a full recovery after this many rounds, even if no data was destroyed.
 const RECOVER_EVERY: u64 = 4;
+/// How long a gateway may cache the settings of a bucket (`control_max_age`).
+const SETTINGS_MAX_AGE: Duration = Duration::from_secs(30);
 /// Node settings that speed up background work. The delays that protect against late messages stay long.
 const SETTINGS: &str = "[workers]
 anti_entropy_interval = \"15s\"
@@ -59,9 +64,12 @@ pub struct ChaosArgs {
     /// Minutes that the cluster may take to recover fully.
     #[arg(long, default_value_t = 30)]
     limit_minutes: u64,
-    /// Also check that reads are monotonic (for buckets with monotonic reads).
+    /// Enable monotonic reads on the bucket, and check them.
     #[arg(long)]
     monotonic: bool,
+    /// Write the requests on the contended objects to this file, as JSON lines.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
 }
 
 fn parse_minutes(text: &str) -> Result<f64, String> {
@@ -78,6 +86,17 @@ struct Tally {
     writes: usize,
     reads: usize,
     sets: Vec<Keys>,
+    history: Option<BufWriter<File>>,
+}
+
+impl Tally {
+    fn save(&mut self, records: &[Record]) -> Result<()> {
+        let Some(file) = &mut self.history else { return Ok(()) };
+        for record in records {
+            writeln!(file, "{}", serde_json::to_string(record)?)?;
+        }
+        Ok(file.flush()?)
+    }
 }
 
 /// Runs the test. The last line of output is the verdict.
@@ -85,6 +104,9 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     let seed = args.testbed.pick_seed(env);
     println!("chaos for {} minutes, seed {seed}", args.minutes);
     let preset = Preset::chaos(&args.only, &args.without)?;
+    let create =
+        |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
+    let history = args.history.as_ref().map(create).transpose()?.map(BufWriter::new);
     let shape = Shape {
         storage: Some(4),
         spares: 2,
@@ -101,7 +123,7 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     let (mut ctx, prefix) = bed.workload_context("chaos");
     ctx.read_retries = 3;
     let mut schedule = Schedule::new(&mut bed, preset, seed).await?;
-    let mut tally = Tally::default();
+    let mut tally = Tally { history, ..Tally::default() };
     let result = all_rounds(&mut schedule, args, &ctx, &prefix, seed, &mut tally).await;
     report(&schedule, &ctx, &tally);
     verdict::of_test("chaos", seed, bed.finish_with(result).await, "nothing lost, stale or wrong")
@@ -116,6 +138,10 @@ async fn all_rounds(
     tally: &mut Tally,
 ) -> Result<()> {
     let env = schedule.bed.env.clone();
+    if args.monotonic {
+        schedule.bed.operator.run(&["bucket", "set-monotonic-reads", ctx.s3.bucket(), "on"]).await?;
+        tokio::time::sleep(SETTINGS_MAX_AGE).await;
+    }
     let start = env.now();
     let mut random = SmallRng::seed_from_u64(seed);
     while env.now().saturating_sub(start) < Duration::from_secs_f64(args.minutes * 60.0) {
@@ -133,10 +159,13 @@ async fn all_rounds(
             ..Mix::default()
         };
         let load = Load::start(ctx, &keys, mix, args.clients, random.random());
+        let contenders = Contenders { round, seed: random.random(), has_plain_writes: args.monotonic };
+        let contenders = Load::spawn(ctx, |ctx| contenders.run(ctx));
         let (earlier, end) = (schedule.injected.len(), env.now() + Duration::from_secs(args.round_seconds));
         let faults = schedule.run(|| env.now() >= end).await;
-        load.stop().await?;
-        faults.with_context(|| format!("round {round}"))?;
+        let records = tokio::try_join!(load.stop(), contenders.stop())?.1?;
+        tally.save(&records).context("cannot write the history")?;
+        faults.and_then(|()| check_order(&records)).with_context(|| format!("round {round}"))?;
         let checked = check_history(ctx, args.monotonic).with_context(|| format!("round {round}"))?;
         tally.rounds += 1;
         tally.writes += checked.writes;

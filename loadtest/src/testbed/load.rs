@@ -38,7 +38,8 @@ impl Load<u64> {
 }
 
 impl<T: Send + 'static> Load<T> {
-    fn spawn<F: Future<Output = T> + Send + 'static>(
+    /// Runs `work` with a context that has its own stop signal.
+    pub fn spawn<F: Future<Output = T> + Send + 'static>(
         ctx: &WorkloadContext,
         work: impl FnOnce(WorkloadContext) -> F,
     ) -> Self {
