@@ -1,4 +1,4 @@
-//! Checks that conditional writes are linearizable when mixed with plain writes and deletes. Random walks inject message loss, delay and duplication,
+//! Checks that conditional writes are linearizable when mixed with reads, plain writes and deletes. Random walks inject message loss, delay and duplication,
 //! crashes, anti-entropy, tombstone collection and layout changes. An exhaustive search covers pairs of operations. Disabling any one protocol rule
 //! must produce a non-linearizable history.
 
@@ -24,7 +24,7 @@ impl Rng {
     }
 }
 
-fn layouts() -> [Layout; 5] {
+fn layouts() -> [Layout; 7] {
     let same = |nodes: Vec<usize>| Layout { old: nodes.clone(), new: nodes };
     [
         same(vec![0, 1, 2]),
@@ -32,16 +32,19 @@ fn layouts() -> [Layout; 5] {
         Layout { old: vec![0, 1, 2], new: vec![1, 2, 3] },
         Layout { old: vec![0, 1, 2], new: vec![3, 4, 5] },
         Layout { old: vec![0], new: vec![0, 1, 2] },
+        same(vec![0, 1]),
+        same(vec![0, 1, 2, 3]),
     ]
 }
 
 fn any_plan(rng: &mut Rng, i: usize) -> Plan {
     let new = Some(10 + i as u8);
-    let (when, new) = match rng.roll(10) {
+    let (when, new) = match rng.roll(15) {
         0 | 1 => (If::Always, new),
         2 => (If::Always, None),
         3 | 4 => (If::Absent, new),
         5 => (If::Never, None),
+        10.. => (If::Get, None),
         6 => (If::Is(10 + rng.roll(5) as u8), None),
         _ => (If::Is(10 + rng.roll(5) as u8), new),
     };
@@ -65,7 +68,7 @@ fn kind(action: Action) -> usize {
 /// Runs one random walk of `plans`, or of random operations if it is `None`. Returns the final state.
 fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> World {
     let mut rng = Rng(seed.wrapping_mul(0x2545_F491_4F6C_DD1D) | 1);
-    let any: Vec<Plan> = (0..3 + rng.roll(4)).map(|i| any_plan(&mut rng, i)).collect();
+    let any: Vec<Plan> = (0..3 + rng.roll(6)).map(|i| any_plan(&mut rng, i)).collect();
     let plans = plans.unwrap_or(&any);
     let mut world = World::new(broken, layout, plans, false, 5);
     let (fault_odds, moving, start_odds) = (2 + rng.roll(12), 2 + rng.roll(20), 1 + rng.roll(12));
@@ -142,19 +145,24 @@ fn each_rule_is_needed() {
         [plan(If::Absent, 10, create), plan(If::Always, 11, put), plan(If::Never, 12, read)]
     };
     let (far, near) = (clocks(9, 0, 12), clocks(5, 1, 9));
+    let reads = [plan(If::Absent, 10, 0), plan(If::Get, 0, 0), plan(If::Get, 0, 0)];
     // Each search starts at a seed known to expose the bug, to keep the test fast.
     for (broken, layouts, plans, first) in [
-        (Broken::PlainIgnoresPromises, stable, None, 222),
-        (Broken::NoNewerRowCheck, stable, None, 58),
-        (Broken::PromiseNotDurable, stable, None, 1624),
-        (Broken::NoWriteBack, stable, None, 257),
-        (Broken::SettledByCopies, stable, Some(&near[..]), 2826),
-        (Broken::NoLineage, stable, None, 349),
-        (Broken::PlainAgain, stable, None, 373),
-        (Broken::ForgetAnyway, stable, None, 16_690),
-        (Broken::ReleaseUsed, stable, None, 867),
-        (Broken::SyncRowsOnly, moving, Some(&far[..2]), 44_327),
-        (Broken::OneSet, moving, None, 281),
+        (Broken::PlainIgnoresPromises, stable, None, 297),
+        (Broken::NoNewerRowCheck, stable, None, 115),
+        (Broken::PromiseNotDurable, stable, None, 6032),
+        (Broken::NoWriteBack, stable, None, 622),
+        (Broken::SettledByCopies, stable, Some(&near[..]), 9735),
+        (Broken::NoLineage, stable, None, 1847),
+        (Broken::PlainAgain, stable, None, 5298),
+        (Broken::ForgetAnyway, stable, None, 17_439),
+        (Broken::ReleaseUsed, stable, None, 1049),
+        (Broken::SyncRowsOnly, moving, Some(&far[..2]), 44_438),
+        (Broken::AdoptionKeepsSettled, &all[3..4], None, 611_315),
+        (Broken::OneSet, moving, None, 2055),
+        (Broken::ReadUndecided, stable, None, 115),
+        (Broken::ReadTrustsCopies, stable, None, 31_086),
+        (Broken::ForgetUndecided, &all[5..6], Some(&reads[..]), 40_807),
     ] {
         let seed = find(broken, layouts, plans, first);
         println!("{broken:?}: {seed:?}");
@@ -199,7 +207,9 @@ fn all_interleavings_of_a_create_and_a_plain_write_are_linearizable() {
 #[ignore = "takes minutes"]
 fn all_interleavings_of_two_operations_are_linearizable() {
     for (a, b) in [(1, 2), (2, 1)] {
-        for other in [plan(If::Absent, 2, b), plan(If::Always, 2, b), plan(If::Never, 2, b)] {
+        for other in
+            [plan(If::Absent, 2, b), plan(If::Always, 2, b), plan(If::Never, 2, b), plan(If::Get, 2, b)]
+        {
             println!("{:?}: {} states", other.when, search(&[plan(If::Absent, 1, a), other], 2));
         }
     }

@@ -259,3 +259,17 @@ def test_coding_waits_for_the_recovery_points_of_a_full_disk(small: NewMachine) 
     paris.ctl("recovery-points", "release", "--all", "--yes", "--recovery-key-file", paris.recovery_key)
     wait_for(lambda: min(map(free, homes)) > 26 * MIB, 120)
     assert s3.get_object(Bucket="photos", Key="film")["Body"].read() == body
+
+
+def test_a_read_decides_a_conditional_write_on_a_full_disk(small: NewMachine) -> None:
+    paris, lyon, nantes = three_homes(small)
+    s3 = client(paris)
+    s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
+    for machine in (lyon, nantes):
+        occupy(machine, 4 * MIB)
+        assert parsed(hayloft("status", "--json", "--prefix", machine.dir))["state"] == "full"
+    # Only paris stores it. Without nantes, nobody can tell that it reached no quorum.
+    assert not is_accepted(s3.put_object, "log", Body=b"entry", IfNoneMatch="*")
+    assert "Contents" not in s3.list_objects_v2(Bucket="photos")
+    nantes.stop()
+    assert s3.get_object(Bucket="photos", Key="log")["Body"].read() == b"entry"

@@ -40,6 +40,7 @@ fn message_and_reply_encodings_are_stable() {
         cas::PrepareRow,
         cas::AcceptRow,
         cas::ReleasePromises,
+        cas::MarkDecided,
         cas::ReadPromises,
         feed::ReadEvents,
         feed::CountEvents,

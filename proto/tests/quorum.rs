@@ -154,7 +154,7 @@ impl Handler for Node {
         let reply = if write {
             encode(&WriteRowsReply { outcomes: vec![outcome], feed: Watermarks::default() })
         } else {
-            encode(&ReadRowReply { row: None })
+            encode(&ReadRowReply { row: None, evidence: None })
         };
         Ok((reply, Body::empty()))
     }

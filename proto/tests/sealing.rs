@@ -84,12 +84,14 @@ impl Handler for Node {
                 encode(&Some(ByteBuf::from(self.trust.learn(&theirs)?.encode())))
             }
             WriteRows::METHOD => encode(&self.write(message_of::<WriteRows>(&call)?)?),
-            ReadRow::METHOD => encode(&ReadRowReply { row }),
-            ReadRange::METHOD => encode(&ReadRangeReply { rows, next: None, omitted: Vec::new() }),
+            ReadRow::METHOD => encode(&ReadRowReply { row, evidence: None }),
+            ReadRange::METHOD => {
+                encode(&ReadRangeReply { rows, next: None, omitted: Vec::new(), evidence: Vec::new() })
+            }
             ListKeys::METHOD => {
                 let witness = row.unwrap().into_vec();
                 let entries = vec![ListEntry::Prefix { prefix: "dir/".into(), witness }];
-                encode(&ListKeysReply { entries, next: None, omitted: Vec::new() })
+                encode(&ListKeysReply { entries, next: None, omitted: Vec::new(), evidence: Vec::new() })
             }
             PrepareRow::METHOD => encode(&PrepareRowReply {
                 reply: Prepared::Promised { settled: true },

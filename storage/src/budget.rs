@@ -23,7 +23,7 @@ pub(crate) enum Priority {
     NewData,
     /// The metadata mirror, the event log, and tombstones of rows that this replica does not have.
     Maintenance,
-    /// A copy that replaces a larger original.
+    /// A copy that replaces a larger original, or a row that a read must store to decide it.
     Compaction,
     /// Deletions, and the records that they and an operator need: block references, promises, keys and settings.
     Deletion,

@@ -7,7 +7,7 @@ use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::env::Env;
 use hayloft_common::schema::{FloorRow, ObjectRow, Row, TableId, UploadRow};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto_rpc::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto_rpc::message::cas::{AcceptRow, MarkDecided, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto_rpc::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_storage::commit::{CommitError, CommitQueue, Config, Job, Outcome};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
@@ -91,7 +91,14 @@ fn row_key() -> ReadRow {
 
 fn accept_job(micros: u64, base: RowStamp, rows: Vec<RowBytes>) -> Job {
     let ballot = stamp_at(micros);
-    Job::accept(AcceptRow { ballot, base, lineage: Lineage::default(), rows, events: Vec::new() })
+    Job::accept(AcceptRow {
+        ballot,
+        base,
+        lineage: Lineage::default(),
+        rows,
+        events: Vec::new(),
+        is_for_read: false,
+    })
 }
 
 fn upload() -> UploadRow {
@@ -186,7 +193,11 @@ async fn promises_are_released_and_collected_once_redundant() {
     node.prepare(13, Wanted::Never).await;
     node.accept(13, RowStamp::Row(stamp_at(12)), vec![]).await;
     assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
-    assert_eq!(node.forget().await, [true]);
+    // Nor is one whose row is not known to be decided.
+    for (stamp, is_deleted) in [(12, false), (13, true)] {
+        node.job(Job::mark_decided(MarkDecided::new(&row_key(), stamp_at(stamp)).unwrap())).await;
+        assert_eq!(node.forget().await, [is_deleted]);
+    }
 }
 
 #[tokio::test]
@@ -209,4 +220,16 @@ async fn promises_are_handed_over_by_partition_in_pages() {
     other.job(Job::drop_partition(partition, 100)).await;
     assert!(other.promises().is_empty());
     assert_eq!(Space::Promise.name(), "promise");
+}
+
+#[tokio::test]
+async fn a_row_below_an_adopted_promise_is_not_settled() {
+    let old = Node::start(MemoryDisk::new());
+    old.prepare(9, Wanted::Anything).await;
+    for (stamp, settled) in [(6, false), (10, true)] {
+        let new = Node::start(MemoryDisk::new());
+        assert_eq!(new.write(WriteMode::Put, stamp).await, RowOutcome::Written);
+        new.job(Job::adopt_promises(old.promises())).await;
+        assert_eq!(new.prepare(20, Wanted::Never).await.reply, Prepared::Declined { settled });
+    }
 }

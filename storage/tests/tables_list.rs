@@ -178,7 +178,7 @@ fn a_folder_costs_one_row_however_many_it_holds() {
     let view = Counting { view: Arc::new(engine), reads: &AtomicUsize::new(0) };
     let page = tables.list_keys(&view, &request("", Some("/"), Vec::new(), 100)).unwrap();
     assert_eq!((page.entries.len(), page.next), (6, None));
-    assert_eq!(view.reads.load(Ordering::Relaxed), 6);
+    assert_eq!(view.reads.load(Ordering::Relaxed), 2 * 6, "each row is a copy, so its promise is looked up");
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub enum PlantedBug {
     /// A gateway reports a failed condition without first writing the row back to a quorum.
     #[value(alias = "no-write-back")]
     SkipWriteBack,
+    /// A gateway returns the newest row of a read quorum, although its write may yet be refused.
+    ReadUndecided,
     /// A gateway does not check object locks. Harmless alone, because the nodes check them too.
     #[value(skip)]
     GatewayIgnoresLocks,

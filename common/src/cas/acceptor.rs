@@ -21,8 +21,8 @@ const MAX_RELEASABLE: usize = 16;
 
 /// The reply to *prepare*.
 ///
-/// `settled` is true if this replica stored the row through a plain write or an accept, or has no row. It is false if the row was copied
-/// from another replica. A row that is settled on a write quorum stays current until a later write replaces it.
+/// `settled` is true if this replica stored the row through a plain write or an accept, knows it to be decided, or has no row. It is
+/// false for other copies from another replica. A row that is settled on a write quorum stays current until a later write replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Prepared {
     /// The replica refuses all writes below the ballot from now on.
@@ -147,7 +147,7 @@ impl Acceptor {
             // This same row is already stored, from a duplicate message or as a copy.
             RowStamp::Row(stamp) if stamp == ballot => false,
             // A stored row that is newer than the base was copied here after the promise, and its write was never acknowledged. The
-            // accept must still not overwrite that row, because a monotonic read may have returned it to a client.
+            // accept must still not overwrite that row, because a read may have returned it to a client.
             RowStamp::Row(stamp) => stamp > ballot || stamp > base.stamp(),
             RowStamp::Absent { floor } => floor >= ballot,
         };

@@ -9,6 +9,7 @@ use super::is_ballot;
 use super::row_stamp::RowStamp;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// The maximum number of steps kept per row, at about 40 bytes each. The limit is enough for all the writes that other proposers on a
 /// local network can make to the row while one proposer backs off. Most rows have a single step.
@@ -85,11 +86,18 @@ impl Lineage {
     /// `current` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
     /// still in flight. The result is final only once `current`, or a row built on it, is stored on a write quorum.
     pub fn outcome_of(&self, attempt: Stamp, current: RowStamp) -> AttemptOutcome {
+        self.state_before(attempt, current).err().unwrap_or(AttemptOutcome::NoEffect)
+    }
+
+    /// Whether no write with one of these `stamps` led to `current`.
+    pub fn skips(&self, stamps: RangeInclusive<Stamp>, current: RowStamp) -> bool {
+        self.state_before(*stamps.end(), current).is_ok_and(|before| before < *stamps.start())
+    }
+
+    /// If the chain that ends in `current` skips `attempt`, the stamp of the last state before it. Otherwise the attempt's outcome.
+    fn state_before(&self, attempt: Stamp, current: RowStamp) -> Result<Stamp, AttemptOutcome> {
         if current == RowStamp::Row(attempt) {
-            return AttemptOutcome::TookEffect;
-        }
-        if current.stamp() < attempt {
-            return AttemptOutcome::NoEffect;
+            return Err(AttemptOutcome::TookEffect);
         }
         // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
         let (mut cursor, mut is_row) = (current.stamp(), matches!(current, RowStamp::Row(_)));
@@ -101,26 +109,30 @@ impl Lineage {
             crossed_plain_write |= !(is_row && is_ballot(cursor));
             if is_row && is_ballot(cursor) && step.is_none_or(|step| step.stamp != cursor) {
                 // This conditional write arrived as a copy of its row, without its step, so its base is unknown.
-                return AttemptOutcome::Unknown;
+                return Err(AttemptOutcome::Unknown);
             }
             let Some(step) = step.filter(|step| step.stamp > attempt) else {
-                return if self.cut > attempt { AttemptOutcome::Unknown } else { AttemptOutcome::Unseen };
+                return Err(if self.cut > attempt {
+                    AttemptOutcome::Unknown
+                } else {
+                    AttemptOutcome::Unseen
+                });
             };
             if step.base.stamp() >= step.stamp {
                 // No acceptor records such a step, and following it might never terminate.
-                return AttemptOutcome::Unknown;
+                return Err(AttemptOutcome::Unknown);
             }
             (cursor, is_row) = match step.base {
                 RowStamp::Row(base) if base == attempt && crossed_plain_write => {
-                    return AttemptOutcome::Unknown;
+                    return Err(AttemptOutcome::Unknown);
                 }
-                RowStamp::Row(base) if base == attempt => return AttemptOutcome::TookEffect,
+                RowStamp::Row(base) if base == attempt => return Err(AttemptOutcome::TookEffect),
                 RowStamp::Row(base) => (base, true),
-                RowStamp::Absent { floor } if floor >= attempt => return AttemptOutcome::Unknown,
+                RowStamp::Absent { floor } if floor >= attempt => return Err(AttemptOutcome::Unknown),
                 RowStamp::Absent { floor } => (floor, false),
             };
         }
-        AttemptOutcome::NoEffect
+        Ok(cursor)
     }
 }
 

@@ -14,18 +14,22 @@
 //! promises ([`Acceptor::admits`]). The guarantees and their proof are in `common/docs/conditional-writes.md`.
 
 mod acceptor;
+mod evidence;
 mod lineage;
 mod proposer;
 mod row;
 mod row_stamp;
 mod token;
+mod unacked;
 
 pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
+pub use evidence::{Evidence, Proof};
 pub use lineage::{AttemptOutcome, Lineage, MAX_STEPS, Step};
-pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, ReplicaSets, Stamped, UnackedWrite};
+pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Stamped};
 pub use row::{CasRow, Wanted};
 pub use row_stamp::RowStamp;
 pub use token::IdempotencyToken;
+pub use unacked::{ReplicaSets, UnackedWrite};
 
 use crate::schema::TableId;
 use crate::stamp::Stamp;

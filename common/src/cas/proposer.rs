@@ -14,8 +14,9 @@ use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{AttemptOutcome, Lineage};
 use super::row_stamp::RowStamp;
 use super::token::IdempotencyToken;
+use super::unacked::{ReplicaSets, UnackedWrite};
 use crate::id::NodeId;
-use crate::layout::{ConsistencyMode, QuorumState, Tracker, write_quorum};
+use crate::layout::{QuorumState, Tracker};
 use crate::stamp::Stamp;
 
 /// A replicated row, ordered by its stamp.
@@ -83,79 +84,6 @@ pub struct Answer<V> {
     pub lineage: Lineage,
 }
 
-/// The replica sets of a row: one, or two during a layout change. Each phase needs a write quorum in every set.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ReplicaSets {
-    pub sets: Vec<Vec<NodeId>>,
-    /// The layout version. If the versions of two attempts differ by at most one, no other replica set was in force between them.
-    pub version: u64,
-}
-
-impl ReplicaSets {
-    /// Always counts majorities, whatever consistency mode plain writes use, because any two quorums of a set must intersect.
-    fn tracker(&self) -> Tracker {
-        Tracker::new(&self.sets, |size| write_quorum(ConsistencyMode::Consistent, size))
-    }
-}
-
-/// An attempt whose row was sent but not acknowledged by a quorum.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct UnackedWrite {
-    stamp: Stamp,
-    sets: ReplicaSets,
-    /// The nodes that may hold the row: every recipient that has not explicitly refused it.
-    possible_holders: Vec<NodeId>,
-}
-
-impl UnackedWrite {
-    /// Records that a row stamped `stamp` is being sent to all nodes of `sets`.
-    pub fn new(stamp: Stamp, sets: ReplicaSets) -> Self {
-        let possible_holders = Tracker::new(&sets.sets, |_| 1).nodes().collect();
-        Self { stamp, sets, possible_holders }
-    }
-
-    /// Replaces the stamp. Used for batches, in which each row has its own stamp.
-    #[must_use]
-    pub fn restamped(self, stamp: Stamp) -> Self {
-        Self { stamp, ..self }
-    }
-
-    /// Records that the row was also sent to `nodes`.
-    pub fn sent(&mut self, nodes: &[NodeId]) {
-        let new: Vec<NodeId> =
-            nodes.iter().filter(|node| !self.possible_holders.contains(node)).copied().collect();
-        self.possible_holders.extend(new);
-    }
-
-    pub fn may_be_stored_on(&self, node: NodeId) -> bool {
-        self.possible_holders.contains(&node)
-    }
-
-    /// Records a refusal. The caller must know that no other message delivered the row to this node.
-    pub fn refused(&mut self, node: NodeId) {
-        self.possible_holders.retain(|holder| *holder != node);
-    }
-
-    pub fn all_refused(&self) -> bool {
-        self.possible_holders.is_empty()
-    }
-
-    /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the `current` sets, or of unknown sets in
-    /// between.
-    fn may_have_reached_quorum(&self, current: &ReplicaSets) -> bool {
-        let reaches_quorum = |sets: &ReplicaSets| {
-            let mut tracker = sets.tracker();
-            for node in &self.possible_holders {
-                tracker.ok(*node);
-            }
-            tracker.state() == QuorumState::Reached
-        };
-        reaches_quorum(&self.sets)
-            || reaches_quorum(current)
-            || current.version > self.sets.version.saturating_add(1)
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Idle,
@@ -163,6 +91,24 @@ enum Stage {
     Evaluating { promised: bool },
     Accepting(Accept),
     Finished,
+}
+
+/// How often a read backs off for writers that keep changing the row, before it competes with them.
+const MAX_READER_WAITS: u8 = 8;
+
+/// The state of an operation that only reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Reader {
+    last_unsettled: Option<RowStamp>,
+    waits: u8,
+}
+
+impl Reader {
+    /// Whether to leave the unsettled `row` to its writer for now. A promise would make that writer retry.
+    fn waits_for(&mut self, row: RowStamp) -> bool {
+        self.waits = self.waits.saturating_add(1);
+        self.last_unsettled.replace(row) != Some(row) && self.waits <= MAX_READER_WAITS
+    }
 }
 
 /// The state of one conditional write across all its attempts.
@@ -176,6 +122,9 @@ pub struct Proposer<V> {
     rewrite_only: bool,
     /// See [`Proposer::allow_reapply`].
     may_reapply: bool,
+    reader: Option<Reader>,
+    /// See [`Proposer::decided`].
+    decided: Option<Stamp>,
     /// Ballots that replicas may have promised, but under which nothing was written.
     unused: Vec<Stamp>,
     above: Stamp,
@@ -207,6 +156,8 @@ impl<V: Stamped> Proposer<V> {
             token: None,
             rewrite_only: false,
             may_reapply: false,
+            reader: None,
+            decided: None,
             unused: Vec::new(),
             above: unacked.first().map_or(Stamp::ZERO, |unacked| unacked.stamp),
             ballot: Stamp::ZERO,
@@ -221,6 +172,22 @@ impl<V: Stamped> Proposer<V> {
             lineage: Lineage::default(),
             unacked,
         }
+    }
+
+    /// Creates a proposer for a read. Replicas must decline its prepares whenever they [may](Proposer::may_decline). It evaluates no
+    /// condition, and ends with [`End::Failed`] once [`Proposer::row`] is decided.
+    pub fn for_read() -> Self {
+        Self { reader: Some(Reader::default()), ..Self::new(None) }
+    }
+
+    pub fn is_read(&self) -> bool {
+        self.reader.is_some()
+    }
+
+    /// The stamp of the row that this operation has decided, or that a read has found settled. The caller should tell the replicas, so that
+    /// each of them can prove it to later reads.
+    pub fn decided(&self) -> Option<Stamp> {
+        self.decided
     }
 
     /// Sets the idempotency token of the client's request.
@@ -256,7 +223,9 @@ impl<V: Stamped> Proposer<V> {
         debug_assert!(ballot > self.above);
         self.ballot = ballot;
         self.above = ballot;
-        self.unused.push(ballot);
+        if !(self.is_read() && self.may_decline) {
+            self.unused.push(ballot);
+        }
         self.tracker = sets.tracker();
         self.sets = sets;
         self.refused.clear();
@@ -337,6 +306,12 @@ impl<V: Stamped> Proposer<V> {
         self.replica_states.push((node, row_stamp, settled));
         self.row_stamp = self.row_stamp.merge(row_stamp);
         self.lineage.merge(&lineage);
+        // A read may ignore a newer row on the other replicas. That row is on no quorum, so no client has been told of it.
+        if self.is_read() && self.settled_quorum_state(row_stamp) == QuorumState::Reached {
+            self.decided = row.as_ref().map(Stamped::stamp);
+            (self.row, self.row_stamp) = (row, row_stamp);
+            return self.finish(End::Failed);
+        }
         match (&mut self.row, row) {
             (Some(ours), Some(theirs)) => ours.merge_from(theirs),
             (ours @ None, theirs) => *ours = theirs,
@@ -356,15 +331,21 @@ impl<V: Stamped> Proposer<V> {
             QuorumState::Reached => self.on_promise_quorum(),
             QuorumState::Pending if self.is_settled() && self.has_declined_reply() => self.on_declined(),
             QuorumState::Pending => Next::Wait,
-            QuorumState::Impossible if self.has_declined_reply() => match self.settled_quorum_state() {
-                QuorumState::Reached => self.on_declined(),
-                QuorumState::Pending => Next::Wait,
-                QuorumState::Impossible => {
-                    self.may_decline = false;
-                    self.stage = Stage::Idle;
-                    Next::Again
+            QuorumState::Impossible if self.has_declined_reply() => {
+                match self.settled_quorum_state(self.row_stamp) {
+                    QuorumState::Reached => self.on_declined(),
+                    QuorumState::Pending => Next::Wait,
+                    QuorumState::Impossible => {
+                        if self.reader.as_mut().is_some_and(|reader| reader.waits_for(self.row_stamp)) {
+                            self.raise(self.row_stamp.stamp());
+                            return self.restart();
+                        }
+                        self.may_decline = false;
+                        self.stage = Stage::Idle;
+                        Next::Again
+                    }
                 }
-            },
+            }
             QuorumState::Impossible => self.quorum_missed(),
         }
     }
@@ -382,19 +363,19 @@ impl<V: Stamped> Proposer<V> {
 
     /// Whether the merged row is settled on a write quorum. If so, that quorum also holds all its companion rows.
     pub fn is_settled(&self) -> bool {
-        self.settled_quorum_state() == QuorumState::Reached
+        self.settled_quorum_state(self.row_stamp) == QuorumState::Reached
     }
 
-    /// Whether a write quorum of each set holds the merged row as settled, or whether outstanding replies could still form such a quorum.
-    fn settled_quorum_state(&self) -> QuorumState {
+    /// Whether a write quorum of each set holds `row` as settled, or whether outstanding replies could still form such a quorum.
+    fn settled_quorum_state(&self, row: RowStamp) -> QuorumState {
         let mut tracker = self.tracker.fresh();
         for node in self.tracker.failed() {
             tracker.fail(node);
         }
         for (node, row_stamp, settled) in &self.replica_states {
-            let same = match (row_stamp, self.row_stamp) {
+            let same = match (row_stamp, row) {
                 (RowStamp::Absent { .. }, RowStamp::Absent { .. }) => true,
-                (ours, merged) => *ours == merged,
+                (ours, row) => *ours == row,
             };
             if same && *settled {
                 tracker.ok(*node);
@@ -416,6 +397,9 @@ impl<V: Stamped> Proposer<V> {
 
     /// Continues after a quorum has promised. Earlier attempts are resolved before the condition is evaluated.
     fn on_promise_quorum(&mut self) -> Next {
+        if self.is_read() {
+            return self.start_accept(Accept::Same);
+        }
         if let Some(stamp) = self.applied_by_other() {
             return self.start_accept(Accept::Earlier(stamp));
         }
@@ -514,6 +498,7 @@ impl<V: Stamped> Proposer<V> {
                 if self.tracker.state() != QuorumState::Reached {
                     return Next::Wait;
                 }
+                self.decided = Some(self.ballot);
                 self.finish(match kind {
                     Accept::New => End::Written(self.ballot),
                     Accept::Earlier(stamp) => End::Written(stamp),
@@ -569,6 +554,8 @@ impl<V: Stamped> Proposer<V> {
             return Next::Wait;
         }
         self.unacked.retain(|unacked| !unacked.all_refused());
+        // Whoever has interrupted a read may decide the row, so the read looks again before it asks for promises.
+        self.may_decline |= self.is_read();
         self.stage = Stage::Idle;
         Next::Restart
     }

@@ -14,6 +14,8 @@ pub(crate) enum If {
     Is(u8),
     /// Never holds: a linearizable read.
     Never,
+    /// As `Never`, for a monotonic GET, which begins with a quorum read.
+    Get,
 }
 
 impl If {
@@ -22,7 +24,7 @@ impl If {
             Self::Always => true,
             Self::Absent => value.is_none(),
             Self::Is(wanted) => value == Some(wanted),
-            Self::Never => false,
+            Self::Never | Self::Get => false,
         }
     }
 }
@@ -61,7 +63,7 @@ impl HistoryEntry {
                 If::Always => Predicate::Always,
                 If::Absent => Predicate::Absent,
                 If::Is(value) => Predicate::Is(value.into()),
-                If::Never => Predicate::Never,
+                If::Never | If::Get => Predicate::Never,
             },
             new: self.new.map(u64::from),
             // The model's clock is exact: an operation that is invoked when another returns comes after it.

@@ -2,7 +2,7 @@
 
 use super::history::{If, Outcome, Value};
 use hayloft_common::cas::{
-    AcceptReply, Acceptor, Answer, Lineage, Proposer, RowStamp, Stamped, UnackedWrite,
+    AcceptReply, Acceptor, Answer, Evidence, Lineage, Proposer, RowStamp, Stamped, UnackedWrite,
 };
 use hayloft_common::layout::Tracker;
 use hayloft_common::stamp::Stamp;
@@ -29,10 +29,18 @@ pub(crate) enum Broken {
     ForgetAnyway,
     /// A new replica gets rows, but no promises.
     SyncRowsOnly,
+    /// A row below an adopted promise still counts as settled.
+    AdoptionKeepsSettled,
     /// During a layout change, conditional writes use only the read set.
     OneSet,
     /// Promises are released although they were used.
     ReleaseUsed,
+    /// A read returns the newest row of its quorum without a proof that it is decided.
+    ReadUndecided,
+    /// A read takes agreeing replies as proof, although they may be copies.
+    ReadTrustsCopies,
+    /// A replica forgets its acceptor although it does not know its row to be decided.
+    ForgetUndecided,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,6 +66,8 @@ pub(crate) struct Replica {
     pub(crate) row: Option<Row>,
     /// Whether the row came from a write or an accept, rather than from another replica.
     pub(super) direct: bool,
+    /// The stamp of the last row that was marked as decided while this replica held it.
+    pub(super) marked: Option<Stamp>,
     pub(crate) floor: Stamp,
     pub(crate) acceptor: Acceptor,
     pub(super) epoch: u8,
@@ -68,6 +78,17 @@ pub(crate) struct Replica {
 impl Replica {
     pub(super) fn row_stamp(&self) -> RowStamp {
         self.row.map_or(RowStamp::Absent { floor: self.floor }, |row| RowStamp::Row(row.stamp))
+    }
+
+    pub(super) fn is_marked(&self) -> bool {
+        self.row.is_some_and(|row| Some(row.stamp) == self.marked)
+    }
+
+    pub(super) fn evidence(&self) -> Evidence {
+        Evidence::default()
+            .with_if(Evidence::DECIDED, self.is_marked())
+            .with_if(Evidence::DIRECT, self.direct)
+            .with_if(Evidence::IDLE, self.acceptor == Acceptor::default())
     }
 
     pub(super) fn merge(&mut self, row: Row) {
@@ -104,6 +125,8 @@ pub(super) enum Run {
         tracker: Tracker,
         above: Stamp,
     },
+    /// The first round of a read, with the replies so far.
+    Reading(Vec<(usize, Option<Row>, Evidence)>),
     Cas,
     /// Between two attempts.
     Paused,
@@ -136,6 +159,9 @@ pub(super) enum Body {
         row: Row,
     },
     Release(Vec<Stamp>),
+    Mark(Stamp),
+    Read,
+    Found(Option<Row>, Evidence),
     Written(Result<(), Stamp>),
     Promise {
         ballot: Stamp,

@@ -4,11 +4,13 @@
 //! Faults: messages are lost, delayed, duplicated and reordered; replicas crash and keep only durable state; clients give up; rows are copied between
 //! replicas at any time. Tombstone collection and layout changes proceed one replica at a time. [`Broken`] enables deliberate bugs.
 
+mod reads;
+
 use super::history::{HistoryEntry, If, Outcome, is_linearizable};
 use super::parts::{Action, Body, Broken, Layout, Message, Op, Plan, Replica, Row, Run};
 use hayloft_common::cas::{
     Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer,
-    ReplicaSets, RowStamp, UnackedWrite, ballot,
+    ReplicaSets, RowStamp, UnackedWrite, ballot, is_ballot,
 };
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
@@ -64,7 +66,7 @@ impl World {
         let op = |(i, plan): (usize, &Plan)| Op {
             plan: *plan,
             run: Run::Waiting,
-            proposer: proposer(i, None),
+            proposer: if plan.when == If::Get { Proposer::for_read() } else { proposer(i, None) },
             attempts: 0,
             epoch: 0,
             invoked: 0,
@@ -121,7 +123,7 @@ impl World {
             if matches!(state.run, Run::Plain { .. } | Run::Cas) {
                 out.extend((0..self.replicas.len()).map(|node| Action::Timeout { op, node }));
             }
-            if matches!(state.run, Run::Plain { .. } | Run::Cas | Run::Paused) {
+            if matches!(state.run, Run::Plain { .. } | Run::Reading(_) | Run::Cas | Run::Paused) {
                 out.push(Action::GiveUp(op));
             }
         }
@@ -169,7 +171,7 @@ impl World {
         let complete = |node: &usize| {
             let own = usize::from(self.layout.old.contains(node));
             let pulled = self.replicas[*node].pulled.iter().filter(|from| *from != node).count();
-            pulled + own >= majority(self.layout.old.len())
+            pulled + own >= self.layout.old.len().div_ceil(2)
         };
         self.layout.old != self.layout.new
             && self.epoch < 3
@@ -181,7 +183,7 @@ impl World {
         match action {
             Action::Start(op) => {
                 self.ops[op].invoked = self.now();
-                self.begin(op);
+                if self.ops[op].plan.when == If::Get { self.begin_read(op) } else { self.begin(op) }
             }
             Action::Again(op) => self.begin(op),
             Action::Deliver { at, keep } if self.atomic_calls => {
@@ -198,7 +200,11 @@ impl World {
                 }
                 let is_reply = matches!(
                     message.body,
-                    Body::Written(_) | Body::Promise { .. } | Body::Accepted { .. } | Body::Failed { .. }
+                    Body::Written(_)
+                        | Body::Found(..)
+                        | Body::Promise { .. }
+                        | Body::Accepted { .. }
+                        | Body::Failed { .. }
                 );
                 if is_reply {
                     self.answer(message);
@@ -310,7 +316,7 @@ impl World {
             }
             Body::Prepare { ballot, hint } => {
                 let fails = !hint.holds(replica.row.and_then(|row| row.value));
-                let direct = replica.direct || broken == Broken::SettledByCopies;
+                let direct = replica.direct || replica.is_marked() || broken == Broken::SettledByCopies;
                 let answer = replica.acceptor.prepare(ballot, row_stamp, direct, fails);
                 let lineage = replica.acceptor.lineage().clone();
                 let (row, floor) = (replica.row, replica.floor);
@@ -333,6 +339,11 @@ impl World {
                 replica.acceptor.release(&ballots);
                 None
             }
+            Body::Mark(stamp) if row_stamp == RowStamp::Row(stamp) => {
+                replica.marked = Some(stamp);
+                None
+            }
+            Body::Read => reply(Body::Found(replica.row, replica.evidence())),
             _ => None,
         }
     }
@@ -364,6 +375,7 @@ impl World {
                 }
                 return;
             }
+            (Body::Found(row, evidence), _) => return self.on_read_reply(i, (node, row, evidence)),
             (Body::Promise { ballot, answer }, Run::Cas) => op.proposer.on_prepare(id(node), ballot, answer),
             (Body::Accepted { ballot, reply }, Run::Cas) => op.proposer.on_accept(id(node), ballot, reply),
             (Body::Failed { epoch, stamp }, Run::Cas) if stamp == op.proposer.ballot() => {
@@ -466,6 +478,9 @@ impl World {
             let nodes = 0..self.replicas.len();
             self.send(i, nodes, &Body::Release(unused));
         }
+        if let Some(stamp) = self.ops[i].proposer.decided() {
+            self.send(i, 0..self.replicas.len(), &Body::Mark(stamp));
+        }
     }
 
     fn begin_collection(&mut self) {
@@ -491,7 +506,9 @@ impl World {
 
     fn forget(&mut self, node: usize) {
         let replica = &mut self.replicas[node];
+        let is_undecided = replica.row.is_some_and(|row| is_ballot(row.stamp)) && !replica.is_marked();
         match replica.acceptor.forget(replica.row_stamp()) {
+            Forget::Now if is_undecided && self.broken != Broken::ForgetUndecided => {}
             Forget::Now => replica.acceptor = Acceptor::default(),
             Forget::WithFloor(floor) => {
                 replica.floor = replica.floor.max(floor);
@@ -510,8 +527,9 @@ impl World {
             replica.merge(row);
         }
         replica.floor = replica.floor.max(source.floor);
-        if self.broken != Broken::SyncRowsOnly {
-            replica.acceptor.adopt(&source.acceptor);
+        if self.broken != Broken::SyncRowsOnly && replica.acceptor.adopt(&source.acceptor) {
+            let is_below = replica.row_stamp().stamp() < replica.acceptor.promised();
+            replica.direct &= !is_below || self.broken == Broken::AdoptionKeepsSettled;
         }
         replica.pulled.push(from);
     }
@@ -527,6 +545,8 @@ impl World {
                 Body::Prepare { ballot, .. } if is_over => *ballot > row_stamp.stamp() && *ballot > promised,
                 Body::Accept { ballot, .. } if is_over => *ballot > row_stamp.stamp() && *ballot >= promised,
                 Body::Write(row) if is_over => row.stamp > row_stamp.stamp() && row.stamp >= promised,
+                Body::Read => matches!(ops[message.op].run, Run::Reading(_)),
+                Body::Mark(_) => ops.iter().any(|op| op.plan.when == If::Get && op.run != Run::Ended),
                 Body::Release(ballots) => ballots.contains(&promised),
                 _ => true,
             }
@@ -536,17 +556,6 @@ impl World {
             std::hash::Hash::hash(message, &mut hasher);
             std::hash::Hasher::finish(&hasher)
         });
-    }
-
-    /// Asserts that no read quorum misses an acknowledged write.
-    pub(crate) fn check_reads(&self) {
-        let set = self.layout.read_set(self.epoch);
-        if set.iter().any(|n| self.replicas[*n].epoch != self.epoch) {
-            return;
-        }
-        let behind = set.iter().filter(|n| self.replicas[**n].row_stamp().stamp() < self.acked).count();
-        let quorum = majority(set.len());
-        assert!(behind < quorum, "a read quorum misses an acknowledged write: {self:#?}");
     }
 
     /// The client history so far, in which unfinished operations have unknown outcomes. It ends with a read of the value to which the replicas would

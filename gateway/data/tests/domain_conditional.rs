@@ -105,7 +105,13 @@ async fn a_counter_counts_what_was_acknowledged() {
             let (mut done, mut unknown, mut refused) = (Vec::new(), Vec::new(), Vec::new());
             for n in 0..50 {
                 let entry = format!("{client}.{n} ");
-                let object = gateway.objects.open(&bucket, "n", None).await.unwrap();
+                let object = loop {
+                    match gateway.objects.open(&bucket, "n", None).await {
+                        // The accept with which a read finishes a torn write can be torn too.
+                        Err(DomainError::Unavailable { .. }) => {}
+                        opened => break opened.unwrap(),
+                    }
+                };
                 let old = object.head.version.etag.clone();
                 let size = object.head.version.size;
                 let mut data = read(object.read(0..size)).await.unwrap();

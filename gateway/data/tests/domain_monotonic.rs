@@ -1,7 +1,7 @@
 //! Monotonic reads: a get, head or listing never returns older data than an earlier one, despite partial writes and differing quorums.
 
 use hayloft_gateway_data::{
-    BodyChecks, Bucket, DomainError, Gateway, ListRequest, ListStart, ListUploads, Listed,
+    BodyChecks, Bucket, DomainError, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadRef,
 };
 use hayloft_gateway_testing::fixtures::stopping::{Stopping, Watch};
 use hayloft_gateway_testing::fixtures::*;
@@ -285,16 +285,19 @@ async fn matching_replies_need_no_write_back_in_a_stable_layout() {
         let store = Arc::new(Replicas::new(replicas, 1));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
         put(&gateway, &bucket, "k", b"x").await.unwrap();
-        let before = store.calls()["write_rows"];
+        let upload = begin_upload(&gateway, upload_of(&bucket, "k")).await;
+        let before = store.count("write_rows");
+        let confirmations = || (store.count("prepare"), store.count("write_rows") - before);
         get(&gateway, &bucket, "k").await.unwrap();
         gateway.objects.head(&bucket, "k", None).await.unwrap();
         list(&gateway, &bucket, true, 10).await.unwrap();
-        assert_eq!(store.calls()["write_rows"] - before, 3 * extra, "{replicas} copies");
-        // During a layout change, matching replies do not prove that a write quorum has the row.
+        gateway.objects.list_parts(&upload, 0, 10).await.unwrap();
+        assert_eq!(confirmations(), (extra, extra), "{replicas} copies");
+        // During a layout change, matching replies do not prove that a write quorum has the row. An object's row is decided only once.
         store.set_changing(true);
-        let before = store.calls()["write_rows"];
         gateway.objects.head(&bucket, "k", None).await.unwrap();
-        assert_eq!(store.calls()["write_rows"] - before, 1);
+        gateway.objects.list_parts(&upload, 0, 10).await.unwrap();
+        assert_eq!(confirmations(), (1, extra + 1));
     }
 }
 
@@ -305,9 +308,11 @@ async fn a_read_fails_if_its_write_back_fails() {
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
         store.set_torn(255);
         while put(&gateway, &bucket, "k", b"torn").await.is_ok() {}
+        // With all replicas up, the two without the write would decide against it.
         // The chance is 255 in 256: a hundred reads of which most see the torn write.
         let mut failed = 0;
-        for _ in 0..100 {
+        for n in 0..100 {
+            (0..3).for_each(|replica| store.set_dead(replica, replica == n % 3));
             match gateway.objects.head(&bucket, "k", None).await {
                 Ok(_) => break,
                 Err(DomainError::Unavailable { .. }) => failed += 1,
@@ -365,21 +370,22 @@ async fn the_setting_is_per_bucket_and_the_last_change_wins() {
     assert!(!gateway.control.bucket_info(row.id).await.unwrap().row.monotonic_reads.value);
 }
 
-/// A row on two of three replicas, of which one is read along with the third.
-async fn lagging(seed: u64) -> Arc<Replicas> {
+/// An object and an upload on two of three replicas, of which one is read along with the third.
+async fn lagging(seed: u64) -> (Arc<Replicas>, UploadRef) {
     let store = Arc::new(Replicas::new(3, seed));
     store.set_dead(0, true);
     put(&gateway(&store), &bucket(1), "k", b"x").await.unwrap();
+    let upload = begin_upload(&gateway(&store), upload_of(&monotonic(&bucket(1)), "k")).await;
     store.set_dead(0, false);
     store.set_dead(1, true);
-    store
+    (store, upload)
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_read_is_not_written_back() {
     let (none, long) = (Duration::ZERO, Duration::from_secs(31));
     for (monotonic_jump, wall_jump, late) in [(none, none, false), (long, none, true), (none, long, true)] {
-        let (store, watch) = (lagging(1).await, Watch::new());
+        let (store, watch) = (lagging(1).await.0, Watch::new());
         let stopping = Stopping::new(&store);
         let gateway = Gateway::new(watch.env(), stopping.clone(), config());
         let stop = || {
@@ -393,14 +399,14 @@ async fn an_expired_read_is_not_written_back() {
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(writes() - before, usize::from(!late));
 
-        let (store, bucket) = (lagging(2).await, monotonic(&bucket(1)));
+        let (store, upload) = lagging(2).await;
         let stopping = Stopping::new(&store);
         let gateway = Gateway::new(watch.env(), stopping.clone(), config());
         // A clock that jumps once costs another read.
         for (jumps, fails) in [(2, late), (1, false)] {
             let watch = watch.clone();
             stopping.after_each("read_row", jumps, move |_| watch.forward(monotonic_jump, wall_jump));
-            let read = gateway.objects.head(&bucket, "k", None).await;
+            let read = gateway.objects.list_parts(&upload, 0, 10).await.map(drop);
             assert_eq!(matches!(read, Err(DomainError::Unavailable { .. })), fails, "{read:?}");
         }
     }

@@ -4,6 +4,7 @@
 
 mod domain_conditional;
 mod domain_convert;
+mod domain_decided;
 mod domain_encryption;
 mod domain_feed;
 mod domain_list;

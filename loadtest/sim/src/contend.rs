@@ -2,8 +2,9 @@
 //! to lists by compare-and-swap, and mix conditional with plain puts and deletes on some objects.
 //!
 //! An object's content is a list of write numbers, ending with that of the write that stored it. Clients learn `ETag`s from their own writes and from
-//! plain reads, so they often act on stale state. Each key's history must be linearizable ([`linear`]). An append-only list must end up with every
-//! acknowledged number exactly once, and with no refused one.
+//! reads, so they often act on stale state. Each key's writes, reads and listings must be linearizable ([`linear`]); where some writes are plain, the
+//! reads count only in a bucket with monotonic reads. Nothing may ever show a refused write. An append-only list must end up with every
+//! acknowledged number exactly once.
 
 use super::clients::{BUCKET, CONTENDED, Failure, SimContext};
 use super::journal::Intent;
@@ -15,9 +16,12 @@ use futures::StreamExt as _;
 use futures::future::Either;
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::feed::ChangeKind;
-use hayloft_gateway::data::{Body, BodyChecks, Deletion, DomainError, Precondition, PutObject};
-use hayloft_loadtest_core::check::Violation;
+use hayloft_gateway::data::{
+    Body, BodyChecks, Deletion, DomainError, ListRequest, ListVersions, Listed, Precondition, PutObject,
+};
 use hayloft_loadtest_core::check::linear::{self, Call, Ended, Observation, Predicate, Value};
+use hayloft_loadtest_core::check::{Fault, Violation};
+use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -61,6 +65,10 @@ impl SeenObject {
 pub(super) struct CasHistory {
     calls: Arc<Mutex<BTreeMap<String, Vec<Call>>>>,
     numbers: Arc<AtomicU64>,
+    /// The write number of each `ETag` that was sent.
+    etags: Arc<Mutex<BTreeMap<String, u64>>>,
+    /// The writes that some response has shown, by key and number, with the kind of request.
+    shown: Arc<Mutex<BTreeMap<(String, u64), &'static str>>>,
 }
 
 struct Write {
@@ -78,6 +86,23 @@ impl CasHistory {
 
     fn record(&self, key: &str, call: Call) {
         self.calls.lock().entry(key.to_owned()).or_default().push(call);
+    }
+
+    /// Records what a read that began at `start` has just returned.
+    fn record_read(&self, ctx: &SimContext, key: &str, start: Duration, observed: Observation) {
+        if let Observation::Exactly(Some(number)) = observed {
+            self.shown.lock().insert((key.to_owned(), number), "a read");
+        }
+        if kind_of(key) != Kind::Mixed || ctx.world.knobs.monotonic {
+            let (end, ended) = (ctx.world.log.now(), Ended::Failed(observed));
+            self.record(key, Call { when: Predicate::Never, new: None, start, end, ended });
+        }
+    }
+
+    /// The write that has this `ETag`, or else a number that no write has.
+    fn number_of(&self, etag: &str) -> u64 {
+        let known = self.etags.lock().get(etag).copied();
+        known.unwrap_or_else(|| self.next_write_number())
     }
 
     /// Reads every key through every gateway, after all requests have ended.
@@ -125,6 +150,14 @@ impl CasHistory {
     /// Returns the linearizability violations.
     pub(super) fn violations(&self, world: &World) -> Vec<Violation> {
         let mut violations = Vec::new();
+        for ((key, number), request) in &*self.shown.lock() {
+            let may_have_written =
+                |call: &Call| call.new == Some(*number) && !matches!(call.ended, Ended::Failed(_));
+            if !self.calls.lock().get(key).is_some_and(|calls| calls.iter().any(may_have_written)) {
+                let what = Fault::Content(format!("{request} returned write {number}, which was refused"));
+                violations.push(Violation { key: key.clone(), what });
+            }
+        }
         for (key, calls) in &*self.calls.lock() {
             match linear::order(key, calls, MAX_STATES) {
                 Ok(None) => {}
@@ -172,7 +205,7 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
     }))
 }
 
-/// Reads the object with a plain read, which may be stale.
+/// Reads the object and its content.
 async fn read_current(
     ctx: &SimContext,
     actor: &str,
@@ -205,6 +238,50 @@ async fn read_current(
     };
     ctx.world.log.event(actor, format!("read [{key}] returned {}", list.last().copied().unwrap_or_default()));
     Ok(Some(SeenObject { etag, list }))
+}
+
+/// Looks at `key` by a HEAD or one of the listings, and records the result.
+async fn observe(ctx: &SimContext, history: &CasHistory, gateway: usize, key: &str, method: u8) {
+    let (start, prefix, etags) = (ctx.world.log.now(), key.to_owned(), history.clone());
+    let observed = ctx.call_on_bucket(gateway, move |gateway, bucket| async move {
+        let exactly = |etag: &str| Observation::Exactly(Some(etags.number_of(etag)));
+        if method == 0 {
+            return Ok(exactly(&gateway.objects.head(&bucket, &prefix, None).await?.version.etag));
+        }
+        if method == 1 {
+            let list = ListVersions { prefix, max: 20, ..ListVersions::default() };
+            let mut latest = Observation::Nothing;
+            for entry in gateway.objects.list_versions(&bucket, list).await?.entries {
+                if let Listed::Entry(entry) = entry
+                    && !entry.version.is_marker()
+                {
+                    latest = if entry.is_latest { exactly(&entry.version.etag) } else { latest };
+                    let number = etags.number_of(&entry.version.etag);
+                    etags.shown.lock().entry((entry.key, number)).or_insert("a listing of versions");
+                }
+            }
+            return Ok(latest);
+        }
+        // With its last letter as the delimiter, the key is listed as a common prefix.
+        let (prefix, last) = prefix.split_at(prefix.len() - 1);
+        let delimiter = (method == 2).then(|| last.to_owned());
+        let list = ListRequest { prefix: prefix.to_owned(), delimiter, max: 10, ..ListRequest::default() };
+        Ok(match gateway.objects.list(&bucket, list).await?.entries.first() {
+            Some(Listed::Entry(object)) => exactly(&object.version.etag),
+            Some(Listed::Prefix(_)) => Observation::Something,
+            None => Observation::Nothing,
+        })
+    });
+    let observed = observed.await;
+    ctx.count("observe", &observed);
+    let observed = match observed {
+        Ok(observed) => observed,
+        Err(Failure::Domain(DomainError::NoSuchKey { .. })) => Observation::Nothing,
+        Err(_) => return,
+    };
+    let since = start.as_secs_f64();
+    ctx.world.log.event("x", format!("observe [{key}] by method {method} since {since:.3}: {observed:?}"));
+    history.record_read(ctx, key, start, observed);
 }
 
 /// The outcome of a write as its client sees it. `None` if the write certainly has no effect and reveals no state.
@@ -240,6 +317,7 @@ async fn write(
     let pause = Duration::from_millis(random.random_range(0..=upper_bound));
     let (pieces, check_first) = (random.random_range(1..=3), random.random_bool(0.3));
     let text = list.as_ref().map(|list| text(list, len));
+    cas_history.etags.lock().extend(text.as_ref().map(|text| hex::encode(Md5::digest(text))).zip(new));
     log.event(actor, format!("write [{key}] {new:?} if {when:?} ..."));
     let start = log.now();
     let name = key.clone();
@@ -372,17 +450,31 @@ pub(super) async fn run(ctx: SimContext, cas_history: CasHistory, client: usize,
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
         let own = own_writes.remove(key).filter(|_| random.random_bool(0.5));
+        let start = ctx.world.log.now();
         let known = match own {
             Some(known) => Some(known),
             // Skip the read, and assume that the object is absent.
             None if kind_of(key) != Kind::List && random.random_bool(0.3) => None,
             None => match read_current(&ctx, &actor, gateway, key).await {
-                Ok(known) => known,
+                Ok(known) => {
+                    let observed = Observation::Exactly(known.as_ref().and_then(SeenObject::value));
+                    cas_history.record_read(&ctx, key, start, observed);
+                    known
+                }
                 Err(_) => continue,
             },
         };
         let next = draw(&cas_history, random, key, known.as_ref());
-        if let Some(known) = write(&ctx, &cas_history, (&actor, gateway), random, next).await {
+        let looks: [(usize, u8); 3] =
+            std::array::from_fn(|_| (random.random_range(0..gateways), random.random_range(0..4)));
+        // Reading beside the write finds its row while it is undecided.
+        let observer = async {
+            for (gateway, method) in looks {
+                observe(&ctx, &cas_history, gateway, key, method).await;
+            }
+        };
+        let writer = write(&ctx, &cas_history, (&actor, gateway), random, next);
+        if let (Some(known), ()) = futures::future::join(writer, observer).await {
             own_writes.insert(key.clone(), known);
         }
     }

@@ -173,6 +173,7 @@ impl Workload {
             Bug::AcceptWithoutCheck
             | Bug::PromisesNotDurable
             | Bug::SkipWriteBack
+            | Bug::ReadUndecided
             | Bug::NoEventForEarlierAttempt
             | Bug::NotWithdrawn => Self::Conditional,
             Bug::NodeIgnoresLocks | Bug::LeakAttempts | Bug::IgnoreChanges => Self::Versions,

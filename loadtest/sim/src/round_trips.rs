@@ -67,6 +67,36 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
 }
 
 #[test]
+fn a_decided_row_is_read_in_one_round_trip_with_a_replica_down_or_lagging() {
+    on_a_cluster(|ctx| async move {
+        let read = async || {
+            let start = Instant::now();
+            let requests = ctx.call_on_bucket(0, |gateway, bucket| async move {
+                gateway.objects.open(&bucket, "log/1", None).await?;
+                let list = ListRequest { max: 10, ..ListRequest::default() };
+                assert_eq!(gateway.objects.list(&bucket, list).await?.entries.len(), 1);
+                gateway
+                    .objects
+                    .list_versions(&bucket, ListVersions { max: 10, ..ListVersions::default() })
+                    .await
+            });
+            assert_eq!(requests.await.unwrap().entries.len(), 1);
+            round_trips(start.elapsed())
+        };
+        quiet::enable_versioning(&ctx).await;
+        ctx.world.crash(1, true, 0);
+        tokio::time::sleep(quiet::MINUTE).await;
+        put(&ctx, "log/1", 100, Some(Precondition::Absent), Duration::ZERO).await.1.unwrap();
+        assert_eq!(read().await, 3, "get and two listings, with a replica down");
+        ctx.world.start(1);
+        tokio::time::sleep(10 * quiet::SECOND).await;
+        ctx.world.crash(2, true, 0);
+        tokio::time::sleep(15 * quiet::SECOND).await;
+        assert_eq!(read().await, 3, "from a replica that missed the write");
+    });
+}
+
+#[test]
 fn an_object_of_one_block_takes_one_round_trip() {
     on_a_cluster(|ctx| async move {
         put(&ctx, "warm", 100, None, Duration::ZERO).await.1.unwrap();

@@ -11,7 +11,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::TableId;
 use hayloft_common::schema::feed::Watermarks;
-use hayloft_proto_rpc::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto_rpc::message::cas::{AcceptRow, MarkDecided, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto_rpc::message::k2v::K2vInsert;
 use hayloft_proto_rpc::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 
@@ -27,8 +27,8 @@ pub struct Job {
     /// Refuse the whole job if this node holds a tombstone for one of its live block references.
     pub(super) refuse_deleted: bool,
     pub(super) epoch: Option<u64>,
-    /// The job's writes are already durable in a redo record.
-    pub(crate) has_redo: bool,
+    /// The job's writes are already durable in a redo record, or may be lost.
+    pub(crate) skips_sync: bool,
     /// The cluster time of the client's request, against which object locks are checked.
     pub(super) request_ms: Option<u64>,
 }
@@ -84,6 +84,7 @@ pub(super) enum Step {
     Prepare(Box<PrepareRow>),
     Accept(Box<AcceptRow>),
     ReleasePromises(Box<ReleasePromises>),
+    MarkDecided(Box<MarkDecided>),
     /// Adopt another replica's Paxos promises.
     Adopt(Vec<(Bytes, Bytes)>),
     ForgetPromises(Vec<(Bytes, Bytes)>),
@@ -112,7 +113,7 @@ impl Job {
             step: None,
             refuse_deleted: false,
             epoch: None,
-            has_redo: false,
+            skips_sync: false,
             request_ms: None,
         }
     }
@@ -156,10 +157,10 @@ impl Job {
         Self::step(Step::DropEvents(keys))
     }
 
-    /// Skips the sync of the engine, because the rows are already durable in a redo record next to a block (`write_ahead.rs`).
+    /// Skips the sync of the engine, as for rows that are already durable in a redo record next to a block (`write_ahead.rs`).
     #[must_use]
     pub fn without_sync(self) -> Self {
-        Self { has_redo: true, ..self }
+        Self { skips_sync: true, ..self }
     }
 
     /// Writes entries of the node's unreplicated keyspaces, such as the layout, the block index and the work queue.
@@ -236,6 +237,11 @@ impl Job {
         Self::step(Step::ReleasePromises(Box::new(request)))
     }
 
+    /// Marks a row as decided. This needs no sync, because a read that finds no mark decides the row again.
+    pub fn mark_decided(request: MarkDecided) -> Self {
+        Self::step(Step::MarkDecided(Box::new(request))).without_sync()
+    }
+
     /// Adopts another replica's promises (stored key, encoded acceptor).
     pub fn adopt_promises(entries: Vec<(Bytes, Bytes)>) -> Self {
         Self::step(Step::Adopt(entries))
@@ -267,7 +273,7 @@ impl Job {
             Some(Step::DropPartition { limit, .. }) => limit * 64,
             Some(Step::Correct(correction)) => correction.len() * 64,
             Some(Step::Release { .. } | Step::Relocate { .. } | Step::Trim { .. }) => 128,
-            Some(Step::Prepare(_) | Step::ReleasePromises(_)) => 1024,
+            Some(Step::Prepare(_) | Step::ReleasePromises(_) | Step::MarkDecided(_)) => 1024,
             Some(Step::Accept(accept)) => 1024 + rows_bytes(&accept.rows) + rows_bytes(&accept.events),
             Some(Step::DropEvents(keys) | Step::Reindex { keys, .. }) => keys.iter().map(Bytes::len).sum(),
             Some(Step::Adopt(entries) | Step::ForgetPromises(entries)) => {

@@ -142,9 +142,9 @@ async fn write_batches(env: Env, template: Writer, config: Config, mut waiting: 
         let fsync = config.fsync;
         let work = move || {
             // Jobs that need no sync go first, so that they do not wait for one.
-            let (has_redo, others): (Vec<_>, Vec<_>) =
-                group.into_iter().partition(|waiting| waiting.job.has_redo);
-            writer.write(has_redo);
+            let (unsynced, others): (Vec<_>, Vec<_>) =
+                group.into_iter().partition(|waiting| waiting.job.skips_sync);
+            writer.write(unsynced);
             Writer { fsync, ..writer }.write(others);
         };
         if env.run_blocking(work).await.is_err() {

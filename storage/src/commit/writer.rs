@@ -223,6 +223,7 @@ impl Writer {
                 outcome.accepted = Some(reply);
             }
             Step::ReleasePromises(request) => self.tables.release(overlay, &request)?,
+            Step::MarkDecided(request) => self.tables.mark_decided(overlay, &request)?,
             Step::Adopt(entries) => self.tables.adopt(overlay, &entries)?,
             Step::ForgetPromises(entries) => {
                 for (key, value) in entries {

@@ -77,7 +77,7 @@ impl Rows {
     pub(crate) async fn submit_at(&self, epoch: u64, job: Job) -> Result<Outcome, RpcError> {
         let job =
             if self.control.planted.has(PlantedBug::SkipEpochCheck) { job } else { job.at_epoch(epoch) };
-        let skips_sync = job.has_redo;
+        let skips_sync = job.skips_sync;
         match self.plane()?.commit.submit(job).await {
             Err(CommitError::StaleEpoch) => {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })

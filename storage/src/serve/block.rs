@@ -84,7 +84,7 @@ impl Service {
     /// As [`Service::put_block`], and also relays the block to the nodes in `others` if its memory and link allow. The reply does not wait
     /// for the relays.
     pub(super) async fn put_and_relay_block(&self, request: Request<PassBlock>) -> HandlerResult {
-        let Request { epoch, message: PassBlock { mut put, others }, body, time_left, peer } = request;
+        let Request { epoch, message: PassBlock { mut put, others }, body, time_left, peer, .. } = request;
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         let deadline = self.node.env.now() + time_left;
         let pool = self.node.control.cluster.pool();

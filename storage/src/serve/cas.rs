@@ -2,11 +2,16 @@
 //! they were admitted. Nodes that are copying a partition also read its Paxos promises here.
 
 use super::{HandlerResult, Request, Service, check_at_most, reply};
+use crate::budget::Priority;
 use crate::commit::Job;
 use crate::tables::promise;
+use hayloft_common::cas::Wanted;
 use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::placement_hash_of;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
-use hayloft_proto_rpc::message::cas::{AcceptRow, AcceptRowReply, PrepareRow, ReadPromises, ReleasePromises};
+use hayloft_proto_rpc::message::cas::{
+    AcceptRow, AcceptRowReply, MarkDecided, PrepareRow, ReadPromises, ReleasePromises,
+};
 use hayloft_proto_rpc::message::table::{WriteMode, WriteRows};
 
 /// The maximum number of ballots in one release request.
@@ -19,7 +24,10 @@ impl Service {
         if !message.ballot.is_valid() {
             return Err(RpcError::bad_request("the ballot is too far in the future"));
         }
-        self.node.rows.metadata_space.check()?;
+        // A prepare that is always declined writes nothing.
+        if message.wanted != Wanted::Never {
+            self.node.rows.metadata_space.check()?;
+        }
         let outcome = self.node.rows.submit_at(epoch, Job::prepare(message)).await?;
         let mut prepared =
             outcome.prepared.ok_or_else(|| RpcError::internal("the prepare request produced no result"))?;
@@ -33,7 +41,12 @@ impl Service {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_key_conflicts(&message.rows, |_, _| true).await?;
-        self.node.admit_rows(&message.rows).await?;
+        if message.is_for_read {
+            let bytes = message.rows.iter().map(|row| row.bytes.len() as u64).sum();
+            self.node.claim_space(Priority::Compaction, bytes).await?;
+        } else {
+            self.node.admit_rows(&message.rows).await?;
+        }
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows::new(WriteMode::Merge, message.rows);
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;
@@ -53,6 +66,13 @@ impl Service {
         check_at_most(message.ballots.len(), MAX_BALLOTS, "ballots")?;
         let job = Job::release_promises(message);
         self.node.rows.plane()?.commit.submit(job).await?;
+        reply(&())
+    }
+
+    pub(super) async fn mark_decided(&self, Request { message, .. }: Request<MarkDecided>) -> HandlerResult {
+        self.node.control.check_placement(&placement_hash_of(&message.partition_key))?;
+        self.node.rows.metadata_space.check()?;
+        self.node.rows.plane()?.commit.submit(Job::mark_decided(message)).await?;
         reply(&())
     }
 

@@ -66,6 +66,8 @@ pub struct Service {
 struct Request<M> {
     epoch: u64,
     peer: NodeId,
+    /// The version of the protocol on the peer's connection.
+    protocol: u16,
     message: M,
     body: Body,
     /// The time remaining until the call's deadline.
@@ -119,6 +121,7 @@ handlers! {
         PrepareRow => prepare_row,
         AcceptRow => accept_row,
         ReleasePromises => release_promises,
+        MarkDecided => mark_decided,
         ReadPromises => read_promises,
     }
     feed {
@@ -243,7 +246,14 @@ impl Service {
                 self.node.last_data_request.record(now);
             }
         }
-        Ok(Request { epoch, peer: call.peer, message, body: call.body, time_left: call.deadline })
+        Ok(Request {
+            epoch,
+            peer: call.peer,
+            protocol: call.protocol,
+            message,
+            body: call.body,
+            time_left: call.deadline,
+        })
     }
 }
 

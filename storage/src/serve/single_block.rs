@@ -115,8 +115,16 @@ impl Service {
     }
 
     pub(super) async fn write_after_block(&self, request: Request<WriteAfterBlock>) -> HandlerResult {
-        let Request { epoch, peer, message, time_left, .. } = request;
+        let Request { epoch, peer, protocol, message, time_left, .. } = request;
         cas::await_quorum(&self.node.control.cluster, epoch, &message).await?;
-        self.write_rows(Request { epoch, peer, message: message.write, body: Body::empty(), time_left }).await
+        self.write_rows(Request {
+            epoch,
+            peer,
+            protocol,
+            message: message.write,
+            body: Body::empty(),
+            time_left,
+        })
+        .await
     }
 }

@@ -4,7 +4,7 @@ use super::repair_row::is_damaged;
 use super::{HandlerResult, Request, Service, reply};
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
-use crate::tables::{Tables, with_row};
+use crate::tables::with_row;
 use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
@@ -20,6 +20,9 @@ use hayloft_proto_rpc::message::table::{
     RowBytes, WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
+
+/// Peers with an earlier protocol reject a reply that has fields unknown to them.
+const FIRST_LENIENT_PROTOCOL: u16 = 2;
 
 impl Service {
     pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> HandlerResult {
@@ -91,33 +94,47 @@ impl Service {
         Err(RpcError::StaleKeys { reason })
     }
 
-    pub(super) async fn read_row(&self, Request { message, .. }: Request<ReadRow>) -> HandlerResult {
+    pub(super) async fn read_row(
+        &self,
+        Request { message, protocol, .. }: Request<ReadRow>,
+    ) -> HandlerResult {
         self.check_decided(&message).await?;
-        reply(&self.stored_row(message).await?)
+        let mut found = self.stored_row(message).await?;
+        found.evidence.take_if(|_| protocol < FIRST_LENIENT_PROTOCOL);
+        reply(&found)
     }
 
     pub(super) async fn stored_row(&self, request: ReadRow) -> Result<ReadRowReply, RpcError> {
         let tables = self.node.rows.plane()?.tables;
         let row_key = request.clone();
-        let read = if self.node.control.planted.has(PlantedBug::TrustDetails) {
-            Tables::read_row_unchecked
-        } else {
-            Tables::read_row
+        let trusts_details = self.node.control.planted.has(PlantedBug::TrustDetails);
+        let read_row = move |rows: &Rows| {
+            let view = rows.engine.snapshot();
+            if trusts_details {
+                let row = tables.read_row_unchecked(&*view, &row_key)?.map(ByteBuf::from);
+                return Ok(ReadRowReply { row, evidence: None });
+            }
+            Ok(tables.read_with_evidence(&*view, &row_key)?)
         };
-        let read_row = move |rows: &Rows| Ok(read(&tables, &*rows.engine.snapshot(), &row_key)?);
         let row = self.node.rows.read_inline(read_row).await;
         if is_damaged(&row) {
             self.repair_row(request);
         }
-        Ok(ReadRowReply { row: row?.map(ByteBuf::from) })
+        row
     }
 
-    pub(super) async fn read_range(&self, Request { message, .. }: Request<ReadRange>) -> HandlerResult {
+    pub(super) async fn read_range(
+        &self,
+        Request { message, protocol, .. }: Request<ReadRange>,
+    ) -> HandlerResult {
         let is_requested = |row: &ObjectRow| row.sort_key() >= message.from;
         let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
         let to = message.to.clone();
-        let page = self.stored_range(message).await?;
+        let mut page = self.stored_range(message).await?;
         undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
+        if protocol < FIRST_LENIENT_PROTOCOL {
+            page.evidence.clear();
+        }
         reply(&page)
     }
 
@@ -125,12 +142,18 @@ impl Service {
         self.node.rows.read_tables(move |tables, view| tables.read_range(view, &request)).await
     }
 
-    pub(super) async fn list_keys(&self, Request { message, .. }: Request<ListKeys>) -> HandlerResult {
+    pub(super) async fn list_keys(
+        &self,
+        Request { message, protocol, .. }: Request<ListKeys>,
+    ) -> HandlerResult {
         let is_requested =
             |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
         let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
-        let page = self.stored_keys(message).await?;
+        let mut page = self.stored_keys(message).await?;
         undecided.check_list(&page)?;
+        if protocol < FIRST_LENIENT_PROTOCOL {
+            page.evidence.clear();
+        }
         reply(&page)
     }
 

@@ -15,7 +15,9 @@ use super::stored::{self, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, with_row};
 use crate::meta::{Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _};
+use hayloft_common::cas::{
+    AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _, is_ballot,
+};
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
@@ -23,11 +25,14 @@ use hayloft_proto_rpc::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, Re
 use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 use serde_bytes::ByteBuf;
 
-/// The state of a row on this replica. `direct` means that the row came from its writer, rather than from another replica.
+/// The state of a row on this replica.
 struct LocalRow {
     row: Option<CasRow>,
     row_stamp: RowStamp,
-    direct: bool,
+    /// The row came from its writer rather than from another replica, or is known to be decided.
+    is_settled: bool,
+    /// The row is an object's, was written with a ballot, and is not known to be decided.
+    is_undecided: bool,
 }
 
 impl Tables {
@@ -46,10 +51,22 @@ impl Tables {
             other => return Err(TablesError::NotCasTable(other)),
         };
         let local_row = if let Some((row, stored)) = found {
-            LocalRow { row_stamp: RowStamp::Row(row.stamp()), direct: stored.direct, row: Some(row) }
+            LocalRow {
+                row_stamp: RowStamp::Row(row.stamp()),
+                is_settled: stored.direct || stored.is_decided(),
+                is_undecided: request.table == TableId::Object
+                    && is_ballot(row.stamp())
+                    && !stored.is_decided(),
+                row: Some(row),
+            }
         } else {
             let floor = self.floor(overlay, request.table, &request.partition_key)?.unwrap_or(Stamp::ZERO);
-            LocalRow { row: None, row_stamp: RowStamp::Absent { floor }, direct: false }
+            LocalRow {
+                row: None,
+                row_stamp: RowStamp::Absent { floor },
+                is_settled: false,
+                is_undecided: false,
+            }
         };
         Ok((key, local_row))
     }
@@ -65,7 +82,7 @@ impl Tables {
         let mut acceptor = load(overlay, &key)?;
         let precondition_fails = !request.wanted.is_met(local_row.row.as_ref());
         let reply =
-            acceptor.prepare(request.ballot, local_row.row_stamp, local_row.direct, precondition_fails);
+            acceptor.prepare(request.ballot, local_row.row_stamp, local_row.is_settled, precondition_fails);
         let floor = match local_row.row_stamp {
             RowStamp::Absent { floor } => floor,
             RowStamp::Row(_) => Stamp::ZERO,
@@ -95,7 +112,7 @@ impl Tables {
         accept: &AcceptRow,
         now_ms: u64,
     ) -> Result<AcceptReply, TablesError> {
-        let AcceptRow { ballot, base, lineage, rows, events } = accept;
+        let AcceptRow { ballot, base, lineage, rows, events, .. } = accept;
         let (first, others) = rows.split_first().ok_or(TablesError::MissingBallotRow)?;
         let row = CasRow::decode(first.table, &first.bytes).map_err(RowError::from)?;
         let row = row.ok_or(TablesError::NotCasTable(first.table))?;
@@ -182,7 +199,26 @@ impl Tables {
             let mut acceptor = load(overlay, key)?;
             if acceptor.adopt(&read(remote)?) {
                 save(overlay, key.to_vec(), &acceptor);
+                self.unsettle_below(overlay, key, acceptor.promised())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Makes a row below an adopted promise count as a copy. This replica may have stored it only because it did not know the promise yet.
+    fn unsettle_below(
+        self,
+        overlay: &mut Overlay<'_>,
+        key: &[u8],
+        promised: Stamp,
+    ) -> Result<(), TablesError> {
+        let Some(ReadRow { table, partition_key, sort_key }) = row_of(key) else { return Ok(()) };
+        let key = self.key(&partition_key, &sort_key).as_bytes().to_vec();
+        let Some(value) = overlay.get(Space::Table(table), &key)? else { return Ok(()) };
+        let stored = Stored::parse(table, &key, &value)?;
+        let row = CasRow::decode(table, &stored.short).map_err(RowError::from)?;
+        if stored.direct && row.is_some_and(|row| row.stamp() < promised) {
+            overlay.put(Space::Table(table), key, stored::marked_copy(&stored));
         }
         Ok(())
     }
@@ -207,6 +243,8 @@ impl Tables {
                 let floor = FloorRow { of: request.table, partition_key: request.partition_key, stamp };
                 self.raise_floor(overlay, &floor, now_ms)?;
             }
+            // Readers take a row without an entry to be decided.
+            Forget::Now if local_row.is_undecided => return Ok(false),
             Forget::Now => {}
         }
         overlay.delete(Space::Promise, key.to_vec());
@@ -226,4 +264,11 @@ pub fn unsettled(
     let overlay = Overlay::new(view);
     let (_, local_row) = tables.local_row(&overlay, &request)?;
     Ok((read(value)?.forget(local_row.row_stamp) == Forget::Keep).then_some(request))
+}
+
+/// Returns the row key of a promise entry whose row is not known to be decided. A read of the row decides it.
+pub(crate) fn undecided(tables: Tables, view: &dyn View, key: &[u8]) -> Result<Option<ReadRow>, TablesError> {
+    let Some(request) = row_of(key) else { return Ok(None) };
+    let (_, local_row) = tables.local_row(&Overlay::new(view), &request)?;
+    Ok(local_row.is_undecided.then_some(request))
 }

@@ -4,7 +4,7 @@
 //! Tombstones are returned as rows, because another replica may have an older live row for the key. Only the gateway, which merges the pages of a
 //! quorum, can tell whether the key exists. For the same reason, a common prefix carries its first live row (its *witness*), which the gateway
 //! checks against the other replicas. A prefix with only tombstones is omitted. For monotonic reads, the tombstones before a witness are returned
-//! too, so that the gateway can see where the nodes agree.
+//! too, so that the gateway can see where the nodes agree. A tombstone that may be undecided is always returned.
 //!
 //! On request, tombstones are omitted and summarized instead (`omit`). They then count only against the `omit` budget.
 //!
@@ -14,9 +14,10 @@
 use super::omit::Omitter;
 use super::read::{OBJECT, PAGE_BYTES};
 use super::stored::Stored;
-use super::{Tables, TablesError, try_scan};
+use super::{Tables, TablesError, decided, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
+use hayloft_common::cas::Evidence;
 use hayloft_common::schema::{TableId, sort_key};
 use hayloft_proto_rpc::message::table::{ListEntry, ListKeys, ListKeysReply};
 use serde_bytes::ByteBuf;
@@ -44,6 +45,7 @@ impl Tables {
             omitter: Omitter::new(request.omit),
             bytes: 0,
             entries: Vec::new(),
+            evidence: Vec::new(),
         };
         let mut next = None;
         try_scan(view, Space::Table(request.table), &range, Direction::Forward, |key, value| {
@@ -51,10 +53,10 @@ impl Tables {
                 next = Some(ByteBuf::from(key[base.len()..].to_vec()));
                 return Ok(Step::Stop);
             }
-            lister.visit(key, value)
+            lister.visit(view, key, value)
         })?;
         let omitted = lister.omitter.map(Omitter::finish).unwrap_or_default();
-        Ok(ListKeysReply { entries: lister.entries, next, omitted })
+        Ok(ListKeysReply { entries: lister.entries, next, omitted, evidence: lister.evidence })
     }
 }
 
@@ -71,6 +73,7 @@ struct Lister<'a> {
     omitter: Option<Omitter>,
     bytes: usize,
     entries: Vec<ListEntry>,
+    evidence: Vec<Evidence>,
 }
 
 impl Lister<'_> {
@@ -81,7 +84,7 @@ impl Lister<'_> {
             || self.omitter.as_ref().is_some_and(Omitter::is_exhausted)
     }
 
-    fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
+    fn visit(&mut self, view: &dyn View, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
         let stored = Stored::parse(self.table, key, value)?;
         let (object_key, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
             TablesError::damaged(self.table, key, "its sort key does not start with an object key")
@@ -95,23 +98,23 @@ impl Lister<'_> {
             let next_object = range::after_prefix(&[self.base, &sort_key::encode(&object_key)].concat());
             return Ok(next_object.map_or(Step::Stop, Step::Seek));
         }
-        if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live) {
+        let evidence = decided::evidence(view, self.table, key, &stored)?;
+        let may_omit = decided::may_omit(&stored, evidence);
+        if let Some(omitter) = self.omitter.as_mut().filter(|_| may_omit) {
             omitter.omit(key.slice(self.base.len()..), stored.hash);
             return Ok(Step::Next);
         }
         self.visits_left -= 1;
-        let Some(end) = self.end_of_common_prefix(&object_key) else {
+        let prefix_end = self.end_of_common_prefix(&object_key);
+        if prefix_end.is_some() && may_omit && !self.tombstones {
+            return Ok(Step::Next);
+        }
+        self.evidence.extend(evidence);
+        let Some(end) = prefix_end.filter(|_| stored.live) else {
             self.bytes += stored.short.len();
             self.entries.push(ListEntry::Row(stored.short.to_vec()));
             return Ok(Step::Next);
         };
-        if !stored.live {
-            if self.tombstones {
-                self.bytes += stored.short.len();
-                self.entries.push(ListEntry::Row(stored.short.to_vec()));
-            }
-            return Ok(Step::Next);
-        }
         let common = &object_key[..end];
         let prefix = std::str::from_utf8(common).map_err(|e| TablesError::damaged(self.table, key, e))?;
         self.bytes += stored.short.len() + prefix.len();

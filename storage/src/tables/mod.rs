@@ -16,6 +16,7 @@ mod apply;
 pub mod compare;
 pub mod conditional;
 pub mod counters;
+mod decided;
 pub(crate) mod digest;
 pub mod feed;
 pub mod fingerprint;

@@ -4,12 +4,15 @@
 
 use super::omit::Omitter;
 use super::stored::{self, Stored};
-use super::{Tables, TablesError, counters, try_scan, with_row};
+use super::{Tables, TablesError, counters, decided, try_scan, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
+use hayloft_common::cas::Evidence;
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row, TableId, sort_key};
-use hayloft_proto_rpc::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
+use hayloft_proto_rpc::message::table::{
+    IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+};
 use serde_bytes::ByteBuf;
 
 /// The suffix that follows the object key in the sort key of an object's own row.
@@ -21,11 +24,22 @@ pub const PAGE_BYTES: usize = 1 << 20;
 impl Tables {
     /// The encoded row with its detail; `None` if there never was one.
     pub fn read_row(&self, view: &dyn View, request: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        Ok(self.read_with_evidence(view, request)?.row.map(ByteBuf::into_vec))
+    }
+
+    /// As [`Tables::read_row`], with what this replica knows about the row's decision.
+    pub fn read_with_evidence(
+        &self,
+        view: &dyn View,
+        request: &ReadRow,
+    ) -> Result<ReadRowReply, TablesError> {
         let key = self.key(&request.partition_key, &request.sort_key);
-        with_row!(request.table, R => {
-            let found = stored::load::<R>(view, key.as_bytes())?;
-            Ok(found.map(|(row, _)| codec::encode(&row)))
-        })
+        let found = with_row!(request.table, R => {
+            stored::load::<R>(view, key.as_bytes())?.map(|(row, stored)| (codec::encode(&row), stored))
+        });
+        let Some((row, stored)) = found else { return Ok(ReadRowReply { row: None, evidence: None }) };
+        let evidence = decided::evidence(view, request.table, key.as_bytes(), &stored)?;
+        Ok(ReadRowReply { row: Some(row.into()), evidence })
     }
 
     /// As [`Tables::read_row`], without checking that the detail belongs to the row. Used only for a bug that the simulator injects.
@@ -95,11 +109,18 @@ impl Tables {
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.add_row(key, base.len(), Stored::parse(request.table, key, value)?);
+            let stored = Stored::parse(request.table, key, value)?;
+            let evidence = decided::evidence(view, request.table, key, &stored)?;
+            page.add_row(key, base.len(), stored, evidence);
             Ok(Step::Next)
         })?;
         let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
-        Ok(ReadRangeReply { rows: page.rows, next: page.next.map(ByteBuf::from), omitted })
+        Ok(ReadRangeReply {
+            rows: page.rows,
+            next: page.next.map(ByteBuf::from),
+            omitted,
+            evidence: page.evidence,
+        })
     }
 
     /// The counters of an index shard.
@@ -128,16 +149,26 @@ struct Page {
     limit: usize,
     bytes: usize,
     rows: Vec<ByteBuf>,
+    evidence: Vec<Evidence>,
     next: Option<Vec<u8>>,
     omitter: Option<Omitter>,
-    /// The last object whose tombstone was omitted: the sort key prefix of its versions, and the tombstone.
-    omitted_tombstone: Option<(Bytes, Bytes)>,
+    /// The last object whose tombstone was omitted: the sort key prefix of its versions, the tombstone, and its evidence.
+    omitted_tombstone: Option<(Bytes, Bytes, Option<Evidence>)>,
 }
 
 impl Page {
     fn new(table: TableId, limit: u32, omitter: Option<Omitter>) -> Self {
         let limit = limit.max(1) as usize;
-        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, omitter, omitted_tombstone: None }
+        Self {
+            table,
+            limit,
+            bytes: 0,
+            rows: Vec::new(),
+            evidence: Vec::new(),
+            next: None,
+            omitter,
+            omitted_tombstone: None,
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -147,29 +178,31 @@ impl Page {
     }
 
     /// Adds a row to the page, or omits it if it is a tombstone. Its sort key follows the first `base_len` bytes of `key`.
-    fn add_row(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
+    fn add_row(&mut self, key: &Bytes, base_len: usize, stored: Stored, evidence: Option<Evidence>) {
         // Never omit the first row: it may be the tombstone of an object whose live versions come on a later page.
-        if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
+        let may_omit = decided::may_omit(&stored, evidence) && !self.rows.is_empty();
+        if let Some(omitter) = self.omitter.as_mut().filter(|_| may_omit) {
             let row_sort_key = key.slice(base_len..);
             if self.table == TableId::Object
                 && sort_key::split(&row_sort_key).is_some_and(|(_, slot)| slot == OBJECT)
             {
                 self.omitted_tombstone =
-                    Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
+                    Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short, evidence));
             }
             omitter.omit(row_sort_key, stored.hash);
             return;
         }
         // Include the object's omitted tombstone, because its stamp decides which versions have taken effect.
-        if let Some((_, tombstone)) =
-            self.omitted_tombstone.take().filter(|(object, _)| key[base_len..].starts_with(object))
+        if let Some((_, tombstone, evidence)) =
+            self.omitted_tombstone.take().filter(|(object, ..)| key[base_len..].starts_with(object))
         {
-            self.push(&tombstone);
+            self.push(&tombstone, evidence);
         }
-        self.push(&stored.short);
+        self.push(&stored.short, evidence);
     }
 
-    fn push(&mut self, row: &[u8]) {
+    fn push(&mut self, row: &[u8], evidence: Option<Evidence>) {
+        self.evidence.extend(evidence);
         self.bytes += row.len();
         self.rows.push(ByteBuf::from(row.to_vec()));
     }

@@ -7,7 +7,7 @@
 use super::{Overlay, RowKey, TablesError};
 use crate::meta::{MetaError, Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::supports_cas;
+use hayloft_common::cas::{is_ballot, supports_cas};
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
 
@@ -18,6 +18,10 @@ const LIVE: u8 = 2;
 /// The row came from its writer, not from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
 /// releases did not set it, so a failed precondition on their rows costs one extra write.
 const DIRECT: u8 = 4;
+/// An object row that a proposer has reported as decided. Releases up to 0.4 ignore this flag and the next.
+const DECIDED: u8 = 8;
+/// An object row that came from its writer, and whose stamp is no ballot. It saves listings from decoding the row.
+const PLAIN_WRITE: u8 = 16;
 
 /// The parts of a stored row, not decoded.
 #[derive(Clone, Debug)]
@@ -30,6 +34,7 @@ pub struct Stored {
     pub direct: bool,
     /// The encoded row without its detail.
     pub short: Bytes,
+    flags: u8,
 }
 
 /// A row encoded for storage, with its detail split off.
@@ -61,10 +66,34 @@ pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Encod
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
     let tracks_origin = supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket);
     let flags = flags | if direct && tracks_origin { DIRECT } else { 0 };
-    EncodedRow { value: [&hash.to_le_bytes()[..], &[flags], &bytes].concat(), hash, detail }
+    let is_plain_write = direct && R::TABLE == TableId::Object && !row.stamp().is_some_and(is_ballot);
+    let flags = flags | if is_plain_write { PLAIN_WRITE } else { 0 };
+    EncodedRow { value: encode(hash, flags, &bytes), hash, detail }
+}
+
+fn encode(hash: u128, flags: u8, short: &[u8]) -> Vec<u8> {
+    [&hash.to_le_bytes()[..], &[flags], short].concat()
+}
+
+/// The stored value of the same row, marked as decided.
+pub(super) fn marked_decided(stored: &Stored) -> Vec<u8> {
+    encode(stored.hash, stored.flags | DECIDED, &stored.short)
+}
+
+/// The stored value of the same row, as if it had come from another replica.
+pub(super) fn marked_copy(stored: &Stored) -> Vec<u8> {
+    encode(stored.hash, stored.flags & !(DIRECT | PLAIN_WRITE), &stored.short)
 }
 
 impl Stored {
+    pub(super) fn is_decided(&self) -> bool {
+        self.flags & DECIDED != 0
+    }
+
+    pub(super) fn is_plain_write(&self) -> bool {
+        self.flags & PLAIN_WRITE != 0
+    }
+
     /// Parses the header of a stored value.
     pub fn parse(table: TableId, key: &[u8], value: &Bytes) -> Result<Self, TablesError> {
         let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH_LEN>(), value.get(HASH_LEN)) else {
@@ -76,6 +105,7 @@ impl Stored {
             live: flags & LIVE != 0,
             direct: flags & DIRECT != 0,
             short: value.slice(HEADER_LEN..),
+            flags,
         })
     }
 

@@ -37,6 +37,7 @@ use crate::rows::Rows;
 use crate::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::dual_instant::DualInstant;
+use crate::rows::read::Consistency;
 use crate::store::{Put, SingleBlockWrite, StoreError, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
@@ -177,7 +178,7 @@ impl Objects {
             }
             Write::AddVersion => Box::pin(self.add_version(&mut prepared, &new_id, &extra_rows)).await?,
             Write::Plain(_) | Write::WithBlock | Write::SingleNode => {
-                let mut retries = RetryBudget::new(&self.rows);
+                let mut retries = RetryBudget::new(&self.rows, Consistency::of(&bucket.row));
                 while let Err(error) =
                     self.commit_plain(&mut prepared, unsent.take(), floor, &new_id, &extra_rows).await
                 {
@@ -417,7 +418,10 @@ impl Objects {
             prepared.version.id = VersionId::versioned(stamp);
             PlainWrite { rows: prepared.rows(stamp, extra_rows(stamp)), changes: prepared.changes() }
         };
-        let (stamp, write) = self.rows.write_optimistically(shard_of(bucket, key), key, rows).await?;
+        let (stamp, write) = self
+            .rows
+            .write_optimistically(shard_of(bucket, key), key, Consistency::of(&bucket.row), rows)
+            .await?;
         let Some(write) = write else { return Ok(()) };
         self.commit_if(prepared, write, vec![(stamp, VersionId::versioned(stamp))], new_id, extra_rows).await
     }

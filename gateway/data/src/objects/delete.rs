@@ -16,6 +16,7 @@ use crate::limits::FAN_OUT;
 use crate::rows::compare_and_set::PlainWrite;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Condition;
+use crate::rows::read::Consistency;
 use crate::store::row_bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
@@ -184,13 +185,14 @@ impl Objects {
                     VersionName::of(VersionId::versioned(stamp)),
                 )],
             };
-            let (stamp, write) = self.rows.write_optimistically(shard, key, rows).await?;
+            let (stamp, write) =
+                self.rows.write_optimistically(shard, key, Consistency::of(&bucket.row), rows).await?;
             let id = VersionId::versioned(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
             plan.attempts.push((stamp, id));
             write
         } else {
-            self.rows.begin_write(shard, key).await?
+            self.rows.begin_overwrite(shard, key, Consistency::of(&bucket.row)).await?
         };
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
         let marker = committed_version_id(&write, &plan.attempts);
@@ -204,7 +206,9 @@ impl Objects {
     async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> DomainResult<()> {
         let changes: Vec<Change> = keys.iter().map(|key| change::deleted(key, None)).collect();
         let shard = Shard { bucket: bucket.id(), index };
-        self.rows.delete(shard, &changes, |key, stamp| tombstone(bucket, key, stamp)).await
+        self.rows
+            .delete(shard, &changes, Consistency::of(&bucket.row), |key, stamp| tombstone(bucket, key, stamp))
+            .await
     }
 
     /// Deletes the current object of each key. Returns the outcomes in the same order.

@@ -123,6 +123,8 @@ impl Objects {
         let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
+            // A read may have missed the versions while some node held the attempt.
+            Outcome::Aborted(_) if plan.sent.is_some() => Err(DomainError::AmbiguousConflict),
             Outcome::Aborted(result) => result.map(|()| Vec::new()),
         }
     }

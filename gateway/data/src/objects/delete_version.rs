@@ -9,6 +9,7 @@ use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
 use crate::rows::compare_and_set::RetryBudget;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::rows::read::Consistency;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot};
 use std::time::Duration;
@@ -138,7 +139,8 @@ impl Objects {
             required_kind,
             deleted: Deleted::default(),
         };
-        let (began, mut retries, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
+        let (began, mut retries, mut may_be_deleted) =
+            (Instant::now(), RetryBudget::new(&self.rows, Consistency::Plain), false);
         loop {
             let error = match self.try_remove_version(&mut plan).await {
                 Ok(deleted) => return Ok(deleted),
@@ -177,6 +179,10 @@ impl Objects {
             }
             Outcome::Aborted(NotRemoved::OtherKind) => Ok(Deleted::default()),
             Outcome::Aborted(NotRemoved::Retained) => Err(write.contention()),
+            // A read may have missed the version while some node held the attempt, so the deletion cannot be called refused.
+            Outcome::Aborted(NotRemoved::Refused(error)) if write.has_sent_attempt() => {
+                Err(DomainError::outcome_unknown(error))
+            }
             Outcome::Aborted(NotRemoved::Refused(error)) => Err(error),
         }
     }

@@ -9,6 +9,7 @@ use crate::feed::Shard;
 use crate::rows::all;
 use crate::rows::compare_and_set::Refused;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::rows::read::Consistency;
 use crate::store::{RefusedWrite, row_bytes};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::boxed;
@@ -122,7 +123,7 @@ impl Objects {
             async move {
                 let (key, version) = (entry.key.as_str(), entry.version.id);
                 let plan = DeleteIfCurrent { shard, key, version, now_ms: self.rows.env.expiry_millis() };
-                plan.run(self.rows.begin_write_after(key, refused, outbox).await?).await
+                plan.run(self.rows.begin_write_after(key, refused, outbox, Consistency::Plain).await?).await
             }
         };
         let deleted = all(entries.into_iter().enumerate().map(expire_one).collect()).await?;

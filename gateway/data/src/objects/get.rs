@@ -12,7 +12,7 @@ use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
 use crate::rows::decode;
 use crate::rows::dual_instant::DualInstant;
-use crate::rows::read::Consistency;
+use crate::rows::read::{Consistency, merge, merge_with};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hayloft_common::boxed;
@@ -119,14 +119,18 @@ impl Objects {
         let row = if self.rows.is_too_old_for_write_back(consistency, read_at) {
             // Too much time has passed to write these replies back, so read again.
             Box::pin(self.row(consistency, bucket, key)).await?
-        } else if first_row.is_some()
-            && replies.from_write_quorum
-            && replies.all.iter().all(|row| *row == first)
-        {
-            // A write quorum has exactly this row, so it needs no merge and no repair.
-            first_row
         } else {
-            Box::pin(self.rows.merge_and_repair(consistency, read_at, &replies)).await?
+            // After a layout change, the first reply may not be among those of the quorum.
+            let merged = match (first_row, &first) {
+                (Some(row), Some(bytes)) if replies.all.first() == Some(&first) => {
+                    Some(merge_with(row, bytes, &replies)?)
+                }
+                _ => merge(&replies)?,
+            };
+            match merged {
+                Some(merged) => self.rows.confirm_row(consistency, read_at, merged, &replies).await?,
+                None => None,
+            }
         };
         let head = self.head_of(row, key, part)?;
         // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the

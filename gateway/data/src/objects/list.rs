@@ -8,12 +8,10 @@
 //! same witness, that row is also live in the merge, and the prefix is listed. Otherwise the keys under the prefix are
 //! read until the merge shows a live one.
 //!
-//! A monotonic listing ([`crate::rows::read`]) trusts only what all replies agree on. Other rows are read again one by
-//! one and written back; the rows of a page lack their details and cannot be written back themselves. A prefix exists
-//! if all nodes name the same version of the same witness. It is absent if no node has a witness and all report the
-//! same tombstones under it. Nodes include tombstones for this purpose: two nodes could otherwise both report nothing
-//! because of different deletions, which a third has not seen. In any other case, the rows under the prefix are
-//! confirmed up to the first live one.
+//! Rows are confirmed as in any other read ([`crate::rows::read`]). A prefix is listed at once only if its witness needs no
+//! confirmation, and is absent only if the tombstones that nodes report under it need none. A monotonic listing asks for all
+//! those tombstones: two nodes could otherwise both report nothing because of different deletions, which a third has not
+//! seen. In any other case, the rows under the prefix are confirmed up to the first live one.
 //!
 //! A page takes one round trip if the nodes agree, and one more if they disagree about a prefix. It takes more if
 //! tombstones or the nodes' page limits leave it short; the round trips grow logarithmically with the number of tombstones.
@@ -29,8 +27,8 @@ use crate::error::{DomainError, DomainResult};
 use crate::feed::Shard;
 use crate::limits::{FAN_OUT, LIST_MAX_ROUNDS, LIST_MIN_READ};
 use crate::rows::omitted::{MergedRange, ReadSize};
-use crate::rows::read::{Consistency, MergedRow};
-use crate::rows::{all, decode};
+use crate::rows::read::{Confirmation, Consistency, MergedRow};
+use crate::rows::{Rows, all, decode};
 use crate::store::Replies;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -131,7 +129,7 @@ struct Merged<R> {
     range: MergedRange<R>,
     /// The common prefixes that exist or may exist.
     groups: BTreeMap<String, Verdict>,
-    /// The number of tombstones under common prefixes, taking for each prefix the reply that has the most.
+    /// The number of tombstones under common prefixes.
     rolled_up: usize,
 }
 
@@ -141,85 +139,56 @@ enum Verdict {
     Uncertain,
 }
 
-/// What each reply reports for a common prefix: its witness, and the tombstones that precede the witness.
-struct Group<'a> {
-    witnesses: Vec<Option<&'a [u8]>>,
-    tombstones: Vec<Vec<&'a [u8]>>,
+/// What the replies report for a common prefix: their witnesses, and the tombstones that precede them.
+struct Group<R> {
+    witnesses: BTreeMap<Vec<u8>, MergedRow<R>>,
+    tombstones: BTreeMap<Vec<u8>, MergedRow<R>>,
 }
 
-impl Group<'_> {
-    fn new(replies: usize) -> Self {
-        Self { witnesses: vec![None; replies], tombstones: vec![Vec::new(); replies] }
+impl<R: Row> Group<R> {
+    fn new() -> Self {
+        Self { witnesses: BTreeMap::new(), tombstones: BTreeMap::new() }
     }
 
     /// Returns `None` if the prefix certainly has no live row.
-    fn verdict<R: ListedRow>(
-        &self,
-        consistency: Consistency,
-        from_write_quorum: bool,
-    ) -> DomainResult<Option<Verdict>> {
-        let Some(all_witnesses) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
-            // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
-            // tombstones.
-            let agree = self.witnesses.iter().all(Option::is_none)
-                && from_write_quorum
-                && self.tombstones.windows(2).all(|pair| pair[0] == pair[1]);
-            return Ok(if agree { None } else { Some(Verdict::Uncertain) });
-        };
-        let same = match consistency {
+    fn verdict(&self, replies: usize, is_confirmed: impl Fn(&MergedRow<R>) -> bool) -> Option<Verdict> {
+        match self.witnesses.values().next() {
+            None if self.tombstones.values().all(&is_confirmed) => None,
             // A row that is live everywhere is live in the merge, even if nodes have different versions of it.
-            Consistency::Plain => {
-                let mut keys = Vec::with_capacity(all_witnesses.len());
-                for witness in all_witnesses {
-                    keys.push(decode::<R>(witness)?.sort_key());
-                }
-                keys.windows(2).all(|pair| pair[0] == pair[1])
-            }
-            Consistency::Monotonic => {
-                from_write_quorum && all_witnesses.windows(2).all(|pair| pair[0] == pair[1])
-            }
-        };
-        Ok(Some(if same { Verdict::Live } else { Verdict::Uncertain }))
+            Some(witness) if witness.is_in_all(replies) && is_confirmed(witness) => Some(Verdict::Live),
+            _ => Some(Verdict::Uncertain),
+        }
     }
 }
 
 fn merge_pages<R: ListedRow>(
+    tables: &Rows,
     query: &Query,
     consistency: Consistency,
     (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
 ) -> DomainResult<Merged<R>> {
-    let count = replies.all.len();
     let bound = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let within = |at: &[u8]| bound.as_deref().is_none_or(|b| at < b);
     let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();
-    let mut groups: BTreeMap<String, Group<'_>> = BTreeMap::new();
-    for (reply, entry) in
-        replies.all.iter().enumerate().flat_map(|(i, r)| r.entries.iter().map(move |entry| (i, entry)))
-    {
-        match entry {
-            ListEntry::Row(bytes) => {
-                let row: R = decode(bytes)?;
-                let at = row.sort_key();
-                if !within(&at) {
-                    continue;
+    let mut groups: BTreeMap<String, Group<R>> = BTreeMap::new();
+    for reply in &replies.all {
+        for (n, entry) in reply.entries.iter().enumerate() {
+            let (ListEntry::Row(bytes) | ListEntry::Prefix { witness: bytes, .. }) = entry;
+            let row: R = decode(bytes)?;
+            let at = row.sort_key();
+            let merged = match entry {
+                ListEntry::Row(_) if within(&at) => match query.group_of(row.key()) {
+                    // Under a common prefix, nodes return individual rows only for tombstones.
+                    Some(prefix) => &mut groups.entry(prefix).or_insert_with(Group::new).tombstones,
+                    None => &mut rows,
+                },
+                ListEntry::Prefix { prefix, .. } if within(&sort_key::prefix(prefix.as_bytes())) => {
+                    &mut groups.entry(prefix.clone()).or_insert_with(Group::new).witnesses
                 }
-                if let Some(prefix) = query.group_of(row.key()) {
-                    // Under a common prefix, nodes return individual rows only for tombstones, and only on request.
-                    if consistency == Consistency::Monotonic {
-                        let group = groups.entry(prefix).or_insert_with(|| Group::new(count));
-                        group.tombstones[reply].push(bytes);
-                    }
-                    continue;
-                }
-                MergedRow::merge_into(&mut rows, at, row, bytes);
-            }
-            ListEntry::Prefix { prefix, witness } => {
-                if within(&sort_key::prefix(prefix.as_bytes())) {
-                    let group = groups.entry(prefix.clone()).or_insert_with(|| Group::new(count));
-                    group.witnesses[reply] = Some(witness);
-                }
-            }
+                _ => continue,
+            };
+            MergedRow::merge_into(merged, at, row, bytes, reply.evidence.get(n));
         }
     }
     let mut range = MergedRange { rows, next: bound, is_truncated: false };
@@ -229,14 +198,14 @@ fn merge_pages<R: ListedRow>(
             range.next.as_ref().is_none_or(|next| sort_key::prefix(prefix.as_bytes()) < *next)
         });
     }
-    let rolled_up = groups.values().filter_map(|group| group.tombstones.iter().map(Vec::len).max()).sum();
-    let mut decided = BTreeMap::new();
-    for (prefix, group) in groups {
-        if let Some(verdict) = group.verdict::<R>(consistency, replies.from_write_quorum)? {
-            decided.insert(prefix, verdict);
-        }
-    }
-    Ok(Merged { range, groups: decided, rolled_up })
+    let rolled_up = groups.values().map(|group| group.tombstones.len()).sum();
+    let is_confirmed =
+        |merged: &MergedRow<R>| tables.confirmation(consistency, merged, replies) == Confirmation::None;
+    let groups = groups
+        .into_iter()
+        .filter_map(|(prefix, group)| Some((prefix, group.verdict(replies.all.len(), is_confirmed)?)))
+        .collect();
+    Ok(Merged { range, groups, rolled_up })
 }
 
 /// The read position and buffered items of one index shard.
@@ -392,10 +361,10 @@ impl Objects {
         let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
         let replies = self.rows.store.list_keys(request).await?;
         let Merged { range, groups, rolled_up } =
-            merge_pages::<R>(query, consistency, (from, size), &replies)?;
+            merge_pages::<R>(&self.rows, query, consistency, (from, size), &replies)?;
         cursor.reads.record(from, &range, rolled_up)?;
-        let MergedRange { rows, next: mut bound, .. } = range;
-        let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
+        let MergedRange { mut rows, next: mut bound, .. } = range;
+        self.rows.confirm(consistency, partition_key, &mut rows, &replies).await?;
         let uncertain =
             groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
         let mut probes = Vec::with_capacity(groups.len());
@@ -409,8 +378,8 @@ impl Objects {
         let decided = all(probes).await?;
         let mut items: Vec<(Vec<u8>, Item<R>)> = rows
             .into_iter()
-            .filter(|(_, row)| row.is_listed())
-            .map(|(at, row)| (at, Item::Row(row)))
+            .filter(|(_, merged)| merged.row.is_listed())
+            .map(|(at, merged)| (at, Item::Row(merged.row)))
             .collect();
         for (prefix, live) in decided {
             let at = sort_key::prefix(prefix.as_bytes());
@@ -428,34 +397,6 @@ impl Objects {
         Ok(Page { items, next: bound })
     }
 
-    /// Returns the rows of a page. A monotonic listing rereads and writes back those that may not be on a write quorum.
-    /// That includes tombstones, so that an object that was seen deleted stays deleted.
-    async fn confirmed<R: ListedRow>(
-        &self,
-        consistency: Consistency,
-        partition_key: &[u8],
-        rows: BTreeMap<Vec<u8>, MergedRow<R>>,
-        replies: &Replies<ListKeysReply>,
-    ) -> DomainResult<BTreeMap<Vec<u8>, R>> {
-        let is_confirmed = |merged: &MergedRow<R>| {
-            consistency == Consistency::Plain
-                || (replies.from_write_quorum && merged.is_identical_in_all(replies.all.len()))
-        };
-        let (mut out, mut unconfirmed) = (BTreeMap::new(), Vec::new());
-        for (at, merged) in rows {
-            if is_confirmed(&merged) {
-                out.insert(at, merged.row);
-            } else {
-                unconfirmed.push(at);
-            }
-        }
-        for mut row in self.rows.read_monotonic::<R>(partition_key, &unconfirmed).await? {
-            row.detach();
-            out.insert(row.sort_key(), row);
-        }
-        Ok(out)
-    }
-
     /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`. `readers` such probes run at once.
     async fn any_live<R: ListedRow>(
         &self,
@@ -471,7 +412,7 @@ impl Objects {
         loop {
             let size = reads.size(round, &from, readers);
             let replies = self.rows.store.list_keys(query.request::<R>(partition_key, &from, size)).await?;
-            let range = merge_pages::<R>(&query, consistency, (&from, size), &replies)?.range;
+            let range = merge_pages::<R>(&self.rows, &query, consistency, (&from, size), &replies)?.range;
             reads.record(&from, &range, 0)?;
             let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
@@ -480,8 +421,8 @@ impl Objects {
             if let Some(resume_at) = &resume_at {
                 rows.split_off(resume_at);
             }
-            let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
-            if rows.values().any(ListedRow::is_listed) {
+            self.rows.confirm(consistency, partition_key, &mut rows, &replies).await?;
+            if rows.values().any(|merged| merged.row.is_listed()) {
                 return Ok(true);
             }
             match resume_at.or(bound) {

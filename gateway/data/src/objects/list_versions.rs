@@ -182,8 +182,10 @@ impl Objects {
             let mut round = round;
             loop {
                 let size = shard.reads.size(round, &shard.from, readers);
-                let page =
-                    self.rows.read_page(consistency, &shard.partition_key, &shard.from, to, size).await?;
+                let page = self
+                    .rows
+                    .read_version_page(consistency, &shard.partition_key, &shard.from, to, size)
+                    .await?;
                 shard.reads.record(&shard.from, &page, 0)?;
                 let is_full = page.rows.len() >= size.limit;
                 shard.rows.extend(page.rows.into_values().map(|merged| merged.row));

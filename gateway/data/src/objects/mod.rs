@@ -88,7 +88,7 @@ impl Objects {
         }
     }
 
-    /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
+    /// Reads the object's row, which may be a tombstone. One round trip, unless its write is undecided.
     pub async fn row(
         &self,
         consistency: Consistency,
@@ -121,7 +121,9 @@ impl Objects {
         match condition {
             Some(condition) => Box::pin(self.rows.begin_write_if(shard, key, condition)).await.map(Some),
             None if versioning == VersioningMode::Unversioned => Ok(None),
-            None => Box::pin(self.rows.begin_write(shard, key)).await.map(Some),
+            None => {
+                Box::pin(self.rows.begin_overwrite(shard, key, Consistency::of(&bucket.row))).await.map(Some)
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step}
 use crate::rows::read::Consistency;
 use hayloft_common::boxed;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, sort_key};
+use hayloft_common::schema::{ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, sort_key};
 use hayloft_common::stamp::Stamp;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -250,12 +250,11 @@ impl Objects {
     ) -> DomainResult<VersionId> {
         check_key(key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
-        let has_changed_lock = AtomicBool::new(false);
+        let has_changed = AtomicBool::new(false);
         let change = |metadata: &mut ObjectMetadata| {
-            let before = metadata.lock();
+            let before = metadata.clone();
             change(metadata)?;
-            has_changed_lock
-                .fetch_or(before != Lock::default() && metadata.lock() != before, Ordering::Relaxed);
+            has_changed.fetch_or(*metadata != before, Ordering::Relaxed);
             Ok(())
         };
         let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, versioning, id: None };
@@ -270,10 +269,11 @@ impl Objects {
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
-                // Report an unknown outcome, because this request may have had an effect: a concurrent deletion may have read the
-                // version's row from one of its uncommitted attempts, and found the version unlocked.
-                Outcome::Aborted(DomainError::NoSuchVersion { .. })
-                    if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
+                // Report an unknown outcome, because a read or a concurrent deletion may have seen the version's row of an attempt.
+                Outcome::Aborted(_)
+                    if round == 0
+                        && versioning != VersioningMode::Unversioned
+                        && has_changed.load(Ordering::Relaxed) =>
                 {
                     return Err(DomainError::AmbiguousConflict);
                 }

@@ -7,6 +7,7 @@
 
 use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
+use super::read::Consistency;
 use super::{Rows, all};
 use crate::error::{DomainError, DomainResult};
 use crate::feed::{Change, Outbox, Shard, read_object};
@@ -25,8 +26,8 @@ use hayloft_proto::quorum::cas::StepOutcome;
 pub(crate) struct RetryBudget(usize);
 
 impl RetryBudget {
-    pub(crate) fn new(rows: &Rows) -> Self {
-        Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
+    pub(crate) fn new(rows: &Rows, readers: Consistency) -> Self {
+        Self(if rows.may_repeat(readers) { MAX_WRITE_ATTEMPTS } else { 0 })
     }
 
     /// Consumes one retry if `error` is `AmbiguousConflict`, which means that concurrent writes left the outcome unknown. Returns the error if it is of any
@@ -64,6 +65,11 @@ pub(crate) struct Refused {
 }
 
 impl Rows {
+    /// Whether a write with an unknown outcome may be repeated. Monotonic `readers` must not see it both before and after another write.
+    fn may_repeat(&self, readers: Consistency) -> bool {
+        readers == Consistency::Plain && !self.planted.has(PlantedBug::NeverRepeat)
+    }
+
     /// Starts a write of an object's row that has a client's condition. Fails at once if it finds the condition false.
     pub(crate) async fn begin_write_if(
         &self,
@@ -80,8 +86,18 @@ impl Rows {
 
     /// Starts a write of an object's row that has no condition, but depends on what the row holds. One round trip.
     pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> DomainResult<ConditionalWrite> {
-        self.begin_write_after(key, Refused { newest: Stamp::ZERO, tried: None }, self.feed.outbox(shard))
-            .await
+        self.begin_overwrite(shard, key, Consistency::Plain).await
+    }
+
+    /// As `begin_write`, for a write that replaces the current object, so that `readers` would notice a repetition.
+    pub(crate) async fn begin_overwrite(
+        &self,
+        shard: Shard,
+        key: &str,
+        readers: Consistency,
+    ) -> DomainResult<ConditionalWrite> {
+        let refused = Refused { newest: Stamp::ZERO, tried: None };
+        self.begin_write_after(key, refused, self.feed.outbox(shard), readers).await
     }
 
     /// Starts a write as `begin_write` does, and runs `plan` to its end.
@@ -130,6 +146,7 @@ impl Rows {
         &self,
         shard: Shard,
         key: &str,
+        readers: Consistency,
         make: impl FnOnce(Stamp) -> PlainWrite + Send,
     ) -> DomainResult<(Stamp, Option<ConditionalWrite>)> {
         let row_lock = self.row_locks.join(&read_object(shard, key));
@@ -140,7 +157,7 @@ impl Rows {
         let refused = self.send_plain(&mut outbox, stamp, rows, events).await?;
         drop(lock_guard);
         let Some(refused) = refused else { return Ok((stamp, None)) };
-        Ok((stamp, Some(self.begin_write_after(key, refused, outbox).await?)))
+        Ok((stamp, Some(self.begin_write_after(key, refused, outbox, readers).await?)))
     }
 
     /// As `begin_write`, with a refused plain write as the first attempt.
@@ -149,11 +166,12 @@ impl Rows {
         key: &str,
         Refused { newest, tried }: Refused,
         outbox: Outbox,
+        readers: Consistency,
     ) -> DomainResult<ConditionalWrite> {
         let read = read_object(outbox.shard(), key);
         let row_lock = self.row_locks.join(&read);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
-        if !self.planted.has(PlantedBug::NeverRepeat) {
+        if self.may_repeat(readers) {
             operation.allow_reapply();
         }
         ConditionalWrite::begin(operation, None, key, row_lock, outbox).await
@@ -204,9 +222,10 @@ impl Rows {
         &self,
         shard: Shard,
         changes: &[Change],
+        readers: Consistency,
         tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
     ) -> DomainResult<()> {
-        let mut retries = RetryBudget::new(self);
+        let mut retries = RetryBudget::new(self, readers);
         while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
             retries.allow_after(error)?;
         }

@@ -2,11 +2,12 @@
 //!
 //! Every write carries a *stamp* from a hybrid logical clock, and the row with the higher stamp wins. A *plain* write
 //! sends its rows to a write quorum in one round trip (`write`). A *conditional* write replaces exactly the row that it
-//! has read, in two (`conditional`). Reads merge the replies of a read quorum (`read`) and repair the nodes that lag
-//! (`repair`).
+//! has read, in two (`conditional`). Reads merge the replies of a read quorum (`read`), wait for conditional writes that are
+//! undecided (`decide`), and repair the nodes that lag (`repair`).
 
 pub(crate) mod compare_and_set;
 pub(crate) mod conditional;
+mod decide;
 pub mod dual_instant;
 pub(crate) mod omitted;
 pub mod precondition;

@@ -2,7 +2,7 @@
 
 use super::dual_instant::DualInstant;
 use super::omitted::{MergedRange, ReadSize};
-use super::read::{Consistency, MergedRow};
+use super::read::{Confirmation, Consistency, MergedRow};
 use super::{Rows, decode};
 use crate::error::DomainResult;
 use crate::store::{Replies, row_bytes};
@@ -34,7 +34,7 @@ impl Rows {
     }
 
     /// Reads one page of a range. If tombstones are omitted, an object with live versions still includes its own tombstone.
-    pub(crate) async fn read_page<R: Row>(
+    pub(super) async fn read_page<R: Row>(
         &self,
         consistency: Consistency,
         partition_key: &[u8],
@@ -42,6 +42,30 @@ impl Rows {
         to: Option<&[u8]>,
         size: ReadSize,
     ) -> DomainResult<MergedRange<R>> {
+        let (mut page, replies, read_at) =
+            self.fetch_page::<R>(consistency, partition_key, from, to, size).await?;
+        if R::TABLE == TableId::Object {
+            self.confirm(consistency, partition_key, &mut page.rows, &replies).await?;
+        } else {
+            let is_unconfirmed = |merged: &&MergedRow<R>| {
+                self.confirmation(consistency, merged, &replies) != Confirmation::None
+            };
+            let unconfirmed =
+                page.rows.values().filter(is_unconfirmed).map(|merged| row_bytes(&merged.row)).collect();
+            self.write_back(read_at, placement_hash_of(partition_key), unconfirmed).await?;
+        }
+        Ok(page)
+    }
+
+    /// Reads and merges a page without confirming it. Also returns the replies, and when the read began.
+    pub(super) async fn fetch_page<R: Row>(
+        &self,
+        consistency: Consistency,
+        partition_key: &[u8],
+        from: &[u8],
+        to: Option<&[u8]>,
+        size: ReadSize,
+    ) -> DomainResult<(MergedRange<R>, Replies<ReadRangeReply>, DualInstant)> {
         let request = || ReadRange {
             table: R::TABLE,
             partition_key: partition_key.to_vec(),
@@ -68,26 +92,7 @@ impl Rows {
                 page.end_at(start);
             }
         }
-        if consistency == Consistency::Monotonic {
-            let is_unconfirmed = |merged: &&MergedRow<R>| {
-                !(replies.from_write_quorum && merged.is_identical_in_all(replies.all.len()))
-            };
-            if R::TABLE == TableId::Object {
-                // These rows lack their details and so cannot be written back. They are read again in full.
-                let unconfirmed =
-                    page.rows.iter().filter(|(_, merged)| is_unconfirmed(merged)).map(|(key, _)| key.clone());
-                let unconfirmed: Vec<Vec<u8>> = unconfirmed.collect();
-                for mut row in self.read_monotonic::<R>(partition_key, &unconfirmed).await? {
-                    row.detach();
-                    page.rows.entry(row.sort_key()).and_modify(|merged| merged.row = row);
-                }
-            } else {
-                let unconfirmed =
-                    page.rows.values().filter(is_unconfirmed).map(|merged| row_bytes(&merged.row)).collect();
-                self.write_back(read_at, placement_hash_of(partition_key), unconfirmed).await?;
-            }
-        }
-        Ok(page)
+        Ok((page, replies, read_at))
     }
 }
 
@@ -95,13 +100,15 @@ fn merge<R: Row>(replies: &Replies<ReadRangeReply>) -> DomainResult<MergedRange<
     // The merge is complete only below the lowest key at which a reply stopped.
     let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let mut rows: BTreeMap<Vec<u8>, MergedRow<R>> = BTreeMap::new();
-    for bytes in replies.all.iter().flat_map(|r| &r.rows) {
-        let row: R = decode(bytes)?;
-        let key = row.sort_key();
-        if next.as_ref().is_some_and(|n| key >= *n) {
-            continue;
+    for reply in &replies.all {
+        for (n, bytes) in reply.rows.iter().enumerate() {
+            let row: R = decode(bytes)?;
+            let key = row.sort_key();
+            if next.as_ref().is_some_and(|n| key >= *n) {
+                continue;
+            }
+            MergedRow::merge_into(&mut rows, key, row, bytes, reply.evidence.get(n));
         }
-        MergedRow::merge_into(&mut rows, key, row, bytes);
     }
     Ok(MergedRange { rows, next, is_truncated: false })
 }

@@ -14,7 +14,7 @@ use crate::limits::DomainConfig;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Lineage, RowStamp, Wanted};
 use hayloft_common::crypt::{BlockKey, PLAINTEXT};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -40,7 +40,6 @@ use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict, distance, fet
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
-use serde_bytes::ByteBuf;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -117,7 +116,8 @@ impl LayoutAtRead {
     }
 
     fn replies<R>(&self, all: Vec<R>) -> Replies<R> {
-        Replies { from_write_quorum: self.are_write_quorum(all.len()), all }
+        let from_write_quorum = self.are_write_quorum(all.len());
+        Replies::new(all, from_write_quorum)
     }
 
     /// See [`Replies::from_write_quorum`]. If the epoch is unchanged, the read used this layout.
@@ -142,7 +142,7 @@ fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
 /// A node too old to know a table has no rows in it.
 fn empty_if_unknown_table(error: &RpcError) -> Option<ReadRowReply> {
     let is_unreadable = matches!(error, RpcError::Remote { code: RemoteCode::BadRequest, .. });
-    is_unreadable.then_some(ReadRowReply { row: None })
+    is_unreadable.then_some(ReadRowReply { row: None, evidence: None })
 }
 
 /// Sends `message` to a read quorum of `placement`.
@@ -170,9 +170,7 @@ impl EarlyRow for PendingRow {
 
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
         let replies = self.read.quorum().await.map_err(to_store_error)?;
-        Ok(self
-            .layout_at_read
-            .replies(replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect()))
+        Ok(self.layout_at_read.replies(replies.into_iter().map(|(_, reply)| reply).collect()).into())
     }
 }
 
@@ -219,6 +217,10 @@ impl Conditional for ConditionalCalls {
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.0.prepare().await.map_err(to_conditional_error)
+    }
+
+    async fn read(&mut self) -> Result<(RowStamp, Lineage), ConditionalError> {
+        self.0.read().await.map_err(to_conditional_error)
     }
 
     async fn write(
@@ -274,6 +276,12 @@ impl Store for ClusterStore {
 
     fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
         self.cluster.require(capability)
+    }
+
+    fn decides_reads(&self) -> bool {
+        // Nodes before 0.3, which brought staged rows, cannot decode the accept of a read.
+        self.cluster.consistency_mode() == ConsistencyMode::Consistent
+            && self.require(Capability::StagedRows).is_ok()
     }
 
     async fn write_rows(

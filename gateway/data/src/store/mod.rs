@@ -22,7 +22,7 @@ use bytes::Bytes;
 pub use error::StoreError;
 use feed::{FeedStore, Receipt};
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
+use hayloft_common::cas::{CasRow, Evidence, IdempotencyToken, Lineage, RowStamp, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crypt::BlockKey;
 use hayloft_common::hash::Hash;
@@ -31,8 +31,8 @@ use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
-    IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
-    WriteRows,
+    IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
+    WriteMode, WriteRows,
 };
 use hayloft_proto::quorum::cas::StepOutcome;
 pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, SingleBlockWrite};
@@ -40,6 +40,7 @@ pub use hayloft_proto::quorum::references::RefPurpose;
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use items::K2vStore;
+use serde_bytes::ByteBuf;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,6 +105,9 @@ pub trait Conditional: Send + Sync {
     /// Runs the prepare phase, which reads the current row. One round trip.
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
 
+    /// See [`hayloft_proto::quorum::cas::Operation::read`].
+    async fn read(&mut self) -> Result<(RowStamp, Lineage), ConditionalError>;
+
     /// Writes the row and its companion rows, after the caller has found that the condition holds. One round trip.
     async fn write(
         &mut self,
@@ -129,6 +133,23 @@ pub struct Replies<T> {
     /// proof. For even `n`, `r = w - 1`, and the other `r` nodes form a read quorum that may lack the data. During a layout change, reads move
     /// to another replica set, which may not have it yet.
     pub from_write_quorum: bool,
+    /// For a read of one row, the evidence of each reply. A page carries its own.
+    pub evidence: Vec<Evidence>,
+}
+
+impl<T> Replies<T> {
+    pub fn new(all: Vec<T>, from_write_quorum: bool) -> Self {
+        Self { all, from_write_quorum, evidence: Vec::new() }
+    }
+}
+
+impl From<Replies<ReadRowReply>> for Replies<StoredRow> {
+    fn from(Replies { all, from_write_quorum, .. }: Replies<ReadRowReply>) -> Self {
+        let split =
+            |reply: ReadRowReply| (reply.row.map(ByteBuf::into_vec), reply.evidence.unwrap_or_default());
+        let (all, evidence) = all.into_iter().map(split).unzip();
+        Self { all, from_write_quorum, evidence }
+    }
 }
 
 /// An encoded row of one node; `None` if it never had one.
@@ -177,6 +198,11 @@ pub trait Store: Send + Sync + 'static {
     /// Whether some rows may be stored in plaintext: the cluster is not encrypted, or its conversion is unfinished.
     fn accepts_plaintext(&self) -> bool {
         !self.is_encrypted()
+    }
+
+    /// Whether reads return only decided rows. False where reads are meant to work without a quorum.
+    fn decides_reads(&self) -> bool {
+        true
     }
 
     /// Writes rows of one partition in one transaction per node.

@@ -28,7 +28,6 @@ use hayloft_proto::message::table::{
 use hayloft_proto::quorum::reachable;
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
-use serde_bytes::ByteBuf;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,16 +53,11 @@ where
         .await
         .map_err(to_store_error)?;
     // Report a write quorum so that callers skip the write-back, which cannot succeed offline.
-    Ok(Replies { all, from_write_quorum: true })
+    Ok(Replies::new(all, true))
 }
 
 async fn read_row(cluster: &Cluster, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-    let Replies { all, from_write_quorum } =
-        read(cluster, placement_hash_of(&request.partition_key), request).await?;
-    Ok(Replies {
-        all: all.into_iter().map(|reply| reply.row.map(ByteBuf::into_vec)).collect(),
-        from_write_quorum,
-    })
+    Ok(read(cluster, placement_hash_of(&request.partition_key), request).await?.into())
 }
 
 /// A row read whose `first` waits for all replies. The replicas are nearby, so returning early would gain little.
@@ -128,6 +122,10 @@ impl Store for ReachableStore {
 
     fn flow(&self) -> Arc<Flow> {
         self.quorum_store.flow()
+    }
+
+    fn decides_reads(&self) -> bool {
+        false
     }
 
     fn has_coding(&self) -> bool {

@@ -4,7 +4,7 @@ use super::feed::{FeedStore, Pages, Receipt, Wake, Watch};
 use super::items::K2vStore;
 use super::{Conditional, ConditionalError, StoreError};
 use async_trait::async_trait;
-use hayloft_common::cas::{CasRow, IdempotencyToken};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Lineage, RowStamp};
 use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
 use hayloft_common::schema::ObjectRow;
@@ -59,6 +59,10 @@ impl Conditional for Refusing {
     fn allow_reapply(&mut self) {}
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
+        Err(not_written())
+    }
+
+    async fn read(&mut self) -> Result<(RowStamp, Lineage), ConditionalError> {
         Err(not_written())
     }
 

@@ -3,13 +3,14 @@
 use super::State;
 use async_trait::async_trait;
 use hayloft_common::cas::{
-    self, Answer, CasRow, Condition, End, IdempotencyToken, Next, Proposer, ReplicaSets, Stamped as _, Wanted,
+    self, Answer, CasRow, Condition, End, IdempotencyToken, Lineage, Next, Proposer, ReplicaSets, RowStamp,
+    Stamped as _, Wanted,
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway_data::store::feed::Receipt;
 use hayloft_gateway_data::store::{Conditional, ConditionalError, RefusedWrite, StoreError};
-use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
+use hayloft_proto::message::cas::{AcceptRow, MarkDecided, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use hayloft_proto::quorum::cas::{CompanionRows, StepOutcome};
 use parking_lot::Mutex;
@@ -66,6 +67,7 @@ impl Operation {
                 Next::Evaluate => return Ok(StepOutcome::Row),
                 Next::Finished(end) => {
                     self.release(end);
+                    self.mark_decided();
                     return Ok(StepOutcome::Finished(end));
                 }
                 Next::Again => self.send_prepare()?,
@@ -153,7 +155,14 @@ impl Operation {
         let mut state = state.lock();
         let ballot = self.proposer.ballot();
         let (base, lineage) = self.proposer.accept();
-        let message = AcceptRow { ballot, base, lineage: lineage.clone(), rows, events };
+        let message = AcceptRow {
+            ballot,
+            base,
+            lineage: lineage.clone(),
+            rows,
+            events,
+            is_for_read: self.proposer.is_read(),
+        };
         let shard = self.read.partition_key.clone();
         let sent = state.send("accept", move |replica| (replica.accept(&message), replica.marks(&shard)));
         let (mut next, mut receipt) = (Next::Wait, Receipt::default());
@@ -178,6 +187,17 @@ impl Operation {
             }
         }
         next
+    }
+
+    /// Tells the live replicas of the decision. One that is stale may miss it.
+    fn mark_decided(&self) {
+        let Some(mark) = self.proposer.decided().and_then(|stamp| MarkDecided::new(&self.read, stamp)) else {
+            return;
+        };
+        let state = self.state.lock();
+        for replica in state.replicas.iter().filter(|replica| !replica.dead && replica.late.is_empty()) {
+            replica.mark_decided(&mark);
+        }
     }
 
     fn release(&mut self, end: End) {
@@ -223,6 +243,13 @@ impl Conditional for Operation {
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.drive(Next::Again).await
+    }
+
+    async fn read(&mut self) -> Result<(RowStamp, Lineage), ConditionalError> {
+        (self.proposer, self.wanted) = (Proposer::for_read(), Wanted::Never);
+        self.prepare().await?;
+        let (row, lineage) = self.proposer.accept();
+        Ok((row, lineage.clone()))
     }
 
     fn receipt(&self) -> Option<Receipt> {

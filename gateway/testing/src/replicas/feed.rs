@@ -78,7 +78,7 @@ impl FeedStore for Replicas {
     }
 
     async fn read_row_at(&self, node: NodeId, read: &ReadRow) -> Option<Vec<u8>> {
-        self.state.lock().replicas[usize::from(node.0[0])].read_row(read)
+        self.state.lock().replicas[usize::from(node.0[0])].read_row(read).row.map(|row| row.to_vec())
     }
 
     async fn use_lease(&self, _: UseLease) -> Result<LeaseState, StoreError> {

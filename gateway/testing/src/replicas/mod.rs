@@ -201,7 +201,7 @@ impl State {
         let (quorum, page) = (self.read_quorum(), self.page);
         let alive = self.alive(call, quorum)?;
         let all = alive[..quorum].iter().map(|i| read(&self.replicas[*i], page)).collect();
-        Ok(Replies { all, from_write_quorum: quorum >= self.write_quorum() && !self.changing })
+        Ok(Replies::new(all, quorum >= self.write_quorum() && !self.changing))
     }
 }
 
@@ -442,11 +442,13 @@ impl Store for Replicas {
     }
 
     async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-        self.state.lock().read("read_row", |replica, _| replica.read_row(&request))
+        self.state.lock().read("read_row", |replica, _| replica.read_row(&request)).map(Into::into)
     }
 
     fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
-        Box::new(ImmediateRead(self.state.lock().read("read_row", |replica, _| replica.read_row(&request))))
+        Box::new(ImmediateRead(
+            self.state.lock().read("read_row", |replica, _| replica.read_row(&request)).map(Into::into),
+        ))
     }
 
     async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {

@@ -8,11 +8,11 @@ use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{BlockRefRow, Row};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway_data::store::{StoreError, row_bytes};
-use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto::message::cas::{AcceptRow, MarkDecided, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::feed::{CountEvents, EventCount, EventPage, ReadEvents, Shard, Watched};
 use hayloft_proto::message::table::{
-    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, RowBytes,
-    WriteMode,
+    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+    RowBytes, WriteMode,
 };
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Direction, Engine as _, KeyRange, Space, Step, View as _};
@@ -104,6 +104,10 @@ impl Replica {
         self.commit(|overlay| self.tables.release(overlay, request)).unwrap();
     }
 
+    pub(super) fn mark_decided(&self, request: &MarkDecided) {
+        self.commit(|overlay| self.tables.mark_decided(overlay, request)).unwrap();
+    }
+
     pub(super) fn store_events(&self, events: &[RowBytes]) {
         self.commit(|overlay| self.tables.store_events(overlay, events, 0)).unwrap();
     }
@@ -124,8 +128,8 @@ impl Replica {
         self.tables.watched_value(&self.engine, shard, watched).unwrap()
     }
 
-    pub(super) fn read_row(&self, request: &ReadRow) -> Option<Vec<u8>> {
-        self.tables.read_row(&self.engine, request).unwrap()
+    pub(super) fn read_row(&self, request: &ReadRow) -> ReadRowReply {
+        self.tables.read_with_evidence(&self.engine, request).unwrap()
     }
 
     /// How many of the tombstones that a request allows are omitted. Small pages also end within runs of them.

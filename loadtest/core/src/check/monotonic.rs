@@ -9,9 +9,6 @@
 //!
 //! Deletes are ignored, because they all write the same value. The check has no false positives, but misses some violations that involve
 //! deletes.
-//!
-//! One exception: a write may take effect more than once before it is acknowledged. A gateway that finds a newer row repeats its write with a higher
-//! timestamp, so readers may see the write, the newer row, then the write again. Each read of an unacknowledged write is therefore its own zone.
 
 use super::violation::{Fault, Violation};
 use crate::history::{KeyHistory, Outcome, State};
@@ -39,29 +36,16 @@ impl Zone {
 
 /// The zones of a key, as defined in the module documentation.
 fn zones(key: &KeyHistory) -> Vec<Zone> {
-    let mut zones = Vec::new();
-    let mut acknowledged: BTreeMap<State, Zone> = BTreeMap::new();
-    for write in &key.writes {
-        if let (Outcome::Acked, Some(end)) = (write.outcome, write.end)
-            && write.state != State::Absent
-        {
-            let zone = acknowledged.entry(write.state).or_insert(Zone {
-                state: write.state,
-                first_end: end,
-                last_start: write.start,
-            });
-            zone.first_end = zone.first_end.min(end);
-            zone.last_start = zone.last_start.max(write.start);
-        }
+    let acked = key.writes.iter().filter(|write| write.outcome == Outcome::Acked);
+    let writes = acked.filter_map(|write| Some((write.state, write.start, write.end?)));
+    let reads = key.reads.iter().map(|read| (read.state, read.start, read.end));
+    let mut zones: BTreeMap<State, Zone> = BTreeMap::new();
+    for (state, start, end) in writes.chain(reads).filter(|(state, ..)| *state != State::Absent) {
+        let zone = zones.entry(state).or_insert(Zone { state, first_end: end, last_start: start });
+        zone.first_end = zone.first_end.min(end);
+        zone.last_start = zone.last_start.max(start);
     }
-    for read in key.reads.iter().filter(|read| read.state != State::Absent) {
-        match acknowledged.get_mut(&read.state).filter(|zone| zone.first_end < read.start) {
-            Some(zone) => zone.last_start = zone.last_start.max(read.start),
-            None => zones.push(Zone { state: read.state, first_end: read.end, last_start: read.start }),
-        }
-    }
-    zones.extend(acknowledged.into_values());
-    zones
+    zones.into_values().collect()
 }
 
 /// Pairs of states of one key whose reads cannot be put in order.
@@ -122,10 +106,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_may_be_seen_again_until_it_is_acknowledged_and_not_after_that() {
+    fn a_write_that_is_seen_before_and_after_another_is_found() {
         assert_eq!(
             count_violations(&[(1, 1, 20), (2, 3, 6)], &[(1, 4, 5), (2, 7, 8), (2, 9, 10), (1, 21, 22)]),
-            0
+            1
         );
         assert_eq!(
             count_violations(&[(1, 1, 20), (2, 3, 6)], &[(2, 7, 8), (1, 21, 22), (2, 23, 24), (1, 25, 26)]),

@@ -82,11 +82,10 @@ impl Checker<'_> {
         })
     }
 
-    /// Whether `read` may miss the version. A plain read can see a deletion that is still in progress and is later refused
-    /// (`common/docs/conditional-writes.md`), unless the version was under a hold from the start.
+    /// Whether `read` may miss the version.
     fn may_be_gone(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().any(|event| {
-            let is_visible = event.start <= read.end && (event.may_take_effect() || read.start < event.end);
+            let is_visible = event.start <= read.end && event.may_take_effect();
             let removes = event.op == VersionOp::Removed(version) && is_visible;
             removes && !self.is_held(version, event)
         })
@@ -254,8 +253,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_deletion_may_be_seen_only_while_it_runs_and_never_under_a_hold() {
-        for (is_held, read_at, violations) in [(false, 20, 0), (false, 10, 1), (false, 21, 1), (true, 20, 1)]
+    fn a_refused_deletion_is_never_seen() {
+        for (is_held, read_at, violations) in [(false, 20, 1), (false, 10, 1), (false, 21, 1), (true, 20, 1)]
         {
             let events = [
                 at(0, created(1, false), Outcome::Acked),

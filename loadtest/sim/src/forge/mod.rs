@@ -9,6 +9,7 @@ pub(super) use rows::plain_object;
 
 use super::intercept::{Answer, Interceptor, request};
 use bytes::Bytes;
+use hayloft_common::cas::Evidence;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
@@ -120,7 +121,7 @@ impl State {
         let read = request::<ReadRow>(head).ok()?;
         let row = self.forged_rows.iter().find(|forged_row| forged_row.place == read)?.row.bytes.clone();
         self.count("forgery: invented row".into());
-        Some(message::encode(&ReadRowReply { row: Some(row.into()) }))
+        Some(message::encode(&ReadRowReply { row: Some(row.into()), evidence: Some(Evidence::DECIDED) }))
     }
 
     fn forged_in(&self, table: TableId, partition_key: &[u8]) -> Vec<Vec<u8>> {

@@ -17,7 +17,7 @@ use hayloft_common::schema::TableId;
 use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use hayloft_common::stamp::Stamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// The maximum number of entries in one [`Promises`] page.
 pub const MAX_PROMISES: usize = 1000;
@@ -45,7 +45,7 @@ pub struct PrepareRowReply {
 }
 
 /// Phase 2 (accept): asks the replica to store the rows in one transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct AcceptRow {
     pub ballot: Stamp,
     /// The state of the row on which the condition was evaluated.
@@ -55,8 +55,23 @@ pub struct AcceptRow {
     /// another stamp comes from an earlier attempt, or repeats existing state for replicas that may have missed it.
     pub rows: Vec<RowBytes>,
     /// Rows of the change feed, which are stored if the replica accepts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub events: Vec<RowBytes>,
+    /// A read is finishing the decision on a row that some replica has admitted already, so a full disk admits it too.
+    #[serde(default)]
+    pub is_for_read: bool,
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for AcceptRow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { ballot, base, lineage, rows, events, is_for_read } = self;
+        match (&events[..], is_for_read) {
+            ([], false) => (ballot, base, lineage, rows).serialize(serializer),
+            (_, false) => (ballot, base, lineage, rows, events).serialize(serializer),
+            (_, true) => (ballot, base, lineage, rows, events, is_for_read).serialize(serializer),
+        }
+    }
 }
 
 /// An [`AcceptReply`] with the watermarks of the shard's change feed. The first two variants are what nodes of release 0.2 send.
@@ -93,6 +108,24 @@ pub struct ReleasePromises {
     pub ballots: Vec<Stamp>,
 }
 
+/// Tells a replica that an object's row with this stamp is decided. Nodes up to 0.4 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkDecided {
+    #[serde(with = "serde_bytes")]
+    pub partition_key: Vec<u8>,
+    #[serde(with = "serde_bytes")]
+    pub sort_key: Vec<u8>,
+    pub stamp: Stamp,
+}
+
+impl MarkDecided {
+    /// `None` unless `row` is in the object table, the only one whose readers use the mark.
+    pub fn new(row: &ReadRow, stamp: Stamp) -> Option<Self> {
+        let ReadRow { table, partition_key, sort_key } = row.clone();
+        (table == TableId::Object).then_some(Self { partition_key, sort_key, stamp })
+    }
+}
+
 /// Reads a page of a partition's promises, starting at the stored key `from`. Sent by a node that is copying the partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPromises {
@@ -110,13 +143,14 @@ pub struct Promises {
 }
 
 fn seal_accept(accept: &AcceptRow, keys: &Keys) -> Result<Option<AcceptRow>, CodecError> {
-    let AcceptRow { ballot, base, lineage, rows, events } = accept;
+    let AcceptRow { ballot, base, lineage, rows, events, is_for_read } = accept;
     Ok(Some(AcceptRow {
         ballot: *ballot,
         base: *base,
         lineage: lineage.clone(),
         rows: seal_rows(keys, rows)?,
         events: seal_rows(keys, events)?,
+        is_for_read: *is_for_read,
     }))
 }
 
@@ -147,4 +181,5 @@ fn open_prepare(
 message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout, seal: seal_prepare, open: open_prepare);
 message!(AcceptRow => AcceptRowReply, 11, Small, epoch: true, from: Layout, seal: seal_accept);
 message!(ReleasePromises => (), 12, Small, epoch: false, from: Layout);
+message!(MarkDecided => (), 14, Small, epoch: false, from: Layout);
 message!(ReadPromises => Promises, 13, Small, epoch: true, from: Layout);

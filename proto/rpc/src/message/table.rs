@@ -2,6 +2,7 @@
 //! listings omit.
 
 use super::message;
+use hayloft_common::cas::Evidence;
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::{Keys, Rejection};
 use hayloft_common::hash::Hash;
@@ -9,7 +10,7 @@ use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{TableId, control_partition_key, sort_key};
 use hayloft_common::sealing::{End, Opener, RejectedRow, Requested, seal_row};
 use hayloft_common::stamp::Stamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// An encoded row (`common::codec::encode`) of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +85,9 @@ pub struct ReadRow {
 pub struct ReadRowReply {
     /// The encoded row, tombstones included; `None` if there never was one.
     pub row: Option<serde_bytes::ByteBuf>,
+    /// Only for a row of the object table. Nodes up to 0.4 send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Evidence>,
 }
 
 /// Rows of one partition key in order of their sort keys, tombstones included, without details.
@@ -123,15 +127,18 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ReadRangeReply {
     pub rows: Vec<serde_bytes::ByteBuf>,
     /// The sort key at which the next page starts; `None` when the range is exhausted.
     pub next: Option<serde_bytes::ByteBuf>,
     /// The runs of tombstones left out of `rows`. The page's first row is never omitted. Neither is an object's tombstone, if the page has a live
     /// version of that object.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub omitted: Vec<OmittedRun>,
+    /// As [`ReadRowReply::evidence`], for each row in order.
+    #[serde(default)]
+    pub evidence: Vec<Evidence>,
 }
 
 /// Lists a page of keys, for tables whose sort key begins with an escaped object key (object, upload). The node groups keys that contain the
@@ -151,7 +158,7 @@ pub struct ListKeys {
     /// The maximum number of entries.
     pub limit: u32,
     /// Also return the tombstones that precede the first live row of each common prefix, or all its tombstones if it has no live row.
-    /// They show the caller why this node omits a prefix.
+    /// They show the caller why this node omits a prefix. A tombstone that may be undecided is returned in any case.
     #[serde(default)]
     pub tombstones: bool,
     /// As [`ReadRange::omit`].
@@ -172,14 +179,41 @@ pub enum ListEntry {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ListKeysReply {
     /// In order.
     pub entries: Vec<ListEntry>,
     /// The sort key at which the next page starts; this page is complete below it. `None` on the last page.
     pub next: Option<serde_bytes::ByteBuf>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub omitted: Vec<OmittedRun>,
+    /// As [`ReadRowReply::evidence`], for each row in order.
+    #[serde(default)]
+    pub evidence: Vec<Evidence>,
+}
+
+impl Serialize for ReadRangeReply {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serialize_page((&self.rows, &self.next, &self.omitted, &self.evidence), serializer)
+    }
+}
+
+impl Serialize for ListKeysReply {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serialize_page((&self.entries, &self.next, &self.omitted, &self.evidence), serializer)
+    }
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+fn serialize_page<S: Serializer>(
+    fields: (impl Serialize, impl Serialize, &[OmittedRun], &[Evidence]),
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    match fields {
+        (rows, next, [], []) => (rows, next).serialize(serializer),
+        (rows, next, omitted, []) => (rows, next, omitted).serialize(serializer),
+        fields => fields.serialize(serializer),
+    }
 }
 
 /// A node's counters for one index shard.

@@ -13,6 +13,7 @@ use crate::workers::support::pull::{self, Source};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::cas::Wanted;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
@@ -185,7 +186,7 @@ impl Worker<Background> for Promises {
 }
 
 impl Promises {
-    /// Settles abandoned promises by rewriting each row with a stamp higher than its promise.
+    /// Settles abandoned promises by rewriting each row with a stamp higher than its promise, and learns the decisions that this node has missed.
     async fn settle(
         &self,
         node: &Arc<Node>,
@@ -193,15 +194,25 @@ impl Promises {
         not_removed: Vec<(Bytes, Bytes)>,
     ) -> Result<(), WorkerError> {
         let rows = node.rows.read_tables(move |tables, view| {
-            let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, view, key, value);
+            let row = |(key, value): &(Bytes, Bytes)| match conditional::unsettled(tables, view, key, value)?
+            {
+                Some(row) => Ok(Some((row, true))),
+                None => Ok(conditional::undecided(tables, view, key)?.map(|row| (row, false))),
+            };
             not_removed.iter().map(row).collect::<Result<Vec<_>, _>>()
         });
-        for row in rows.await?.into_iter().flatten() {
+        for (row, needs_rewrite) in rows.await?.into_iter().flatten() {
             let partition = node.control.cluster.layout().partition_of_key(&row.partition_key);
             if !node.control.is_member(partition) {
                 continue;
             }
-            if let Err(error) = cas::rewrite(&node.control.cluster, &self.clock, row).await {
+            let cluster = &node.control.cluster;
+            let settled = if needs_rewrite {
+                cas::rewrite(cluster, &self.clock, row).await
+            } else {
+                cas::Operation::new(cluster, &self.clock, row, Wanted::Never, None).read().await.map(drop)
+            };
+            if let Err(error) = settled {
                 // The promise stays, and the next pass retries.
                 tracing::debug!(%error, "cannot settle a promise yet");
                 report.error(node.env.now(), &error);

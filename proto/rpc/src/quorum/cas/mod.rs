@@ -29,7 +29,8 @@ pub use with_block::{SingleBlockWrite, await_quorum};
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
-use crate::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
+use crate::message::Message;
+use crate::message::cas::{AcceptRow, MarkDecided, PrepareRow, ReleasePromises};
 use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsReply};
 use crate::quorum::driver::{Attempt, Driver, Wait};
 use crate::quorum::error::QuorumError;
@@ -37,8 +38,8 @@ use crate::quorum::feed::Receipt;
 use crate::quorum::writes::{self, Verdict};
 use bytes::Bytes;
 use hayloft_common::cas::{
-    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, ReplicaSets,
-    Stamped as _, UnackedWrite, Wanted,
+    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Lineage, Next, Prepared, Proposer,
+    ReplicaSets, RowStamp, Stamped as _, UnackedWrite, Wanted,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -53,8 +54,8 @@ use std::time::Duration;
 /// Backoff after a conflict with another writer. The pause is random, below a bound that grows with each conflict.
 const CONTENTION_BACKOFF: BackOff =
     BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
-/// The timeout of a call that releases unused promises.
-const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
+/// The timeout of the calls that follow an operation, for which nobody waits.
+const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// An operation failed without reaching a decision.
 #[derive(Debug, thiserror::Error)]
@@ -226,6 +227,15 @@ impl Operation {
         self.drive(Next::Again).await
     }
 
+    /// Runs the operation as a read, after which [`Operation::row`] is decided. Returns that row's state and lineage. One round trip if some row
+    /// is settled. Otherwise it waits for the row's writer, and then finishes the decision itself.
+    pub async fn read(&mut self) -> Result<(RowStamp, Lineage), CasError> {
+        (self.proposer, self.wanted) = (Proposer::for_read(), Wanted::Never);
+        self.prepare().await?;
+        let (row, lineage) = self.proposer.accept();
+        Ok((row, lineage.clone()))
+    }
+
     /// Commits `rows` in one transaction, after the caller has found that the condition holds. One round trip.
     ///
     /// The first row is the target and must be stamped with [`Operation::stamp`]. The others are companion rows in the same partition,
@@ -306,6 +316,11 @@ impl Operation {
                         self.proposer.take_unused();
                     }
                     self.release();
+                    if let Some(mark) =
+                        self.proposer.decided().and_then(|stamp| MarkDecided::new(&self.read, stamp))
+                    {
+                        self.notify_replicas(mark);
+                    }
                     return Ok(StepOutcome::Finished(end));
                 }
                 Next::Again => self.run_prepare().await?,
@@ -317,6 +332,7 @@ impl Operation {
                     self.release();
                     return Ok(StepOutcome::Finished(End::Failed));
                 }
+                Next::Accept(_) if self.promises_expired() => self.proposer.restart(),
                 Next::Accept(kind) => {
                     let (stamp, has_sent_attempt) = (self.stamp(), self.has_sent_attempt());
                     let rows = self
@@ -418,7 +434,9 @@ impl Operation {
     async fn accept(&mut self, rows: Vec<RowBytes>, events: Vec<RowBytes>) -> Result<Next, CasError> {
         let ballot = self.proposer.ballot();
         let (base, lineage) = self.proposer.accept();
-        let message = Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows, events });
+        let is_for_read = self.proposer.is_read();
+        let message =
+            Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows, events, is_for_read });
         let mut receipt = Receipt::default();
         let mut attempt = Attempt::new(self.cluster.clone(), self.layout.clone());
         attempt.call_all(self.nodes.iter().copied(), &message, &Bytes::new());
@@ -476,15 +494,19 @@ impl Operation {
     /// to retry.
     fn release(&mut self) {
         let ballots = self.proposer.take_unused();
-        if ballots.is_empty() || self.nodes.is_empty() || tokio::runtime::Handle::try_current().is_err() {
-            return;
+        if !ballots.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
+            self.notify_replicas(ReleasePromises { row: self.read.clone(), ballots });
         }
-        let release = Arc::new(ReleasePromises { row: self.read.clone(), ballots });
+    }
+
+    /// Sends a message whose loss is harmless to all replicas, in the background.
+    fn notify_replicas<M: Message>(&self, message: M) {
+        let message = Arc::new(message);
         for node in self.nodes.clone() {
-            let (cluster, release) = (self.cluster.clone(), release.clone());
-            self.cluster.env().spawn("release of a promise", async move {
-                if let Err(error) = cluster.request(node, &*release, RELEASE_DEADLINE).await {
-                    tracing::debug!(node = %node.short(), %error, "cannot release a promise");
+            let (cluster, message) = (self.cluster.clone(), message.clone());
+            self.cluster.env().spawn(M::NAME, async move {
+                if let Err(error) = cluster.request(node, &*message, NOTIFY_DEADLINE).await {
+                    tracing::debug!(node = %node.short(), %error, "cannot send {}", M::NAME);
                 }
             });
         }
