@@ -71,7 +71,7 @@ planted! {
     dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
     early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
-    read_of_refused_write: ReadUndecided, run(0, None), "which was refused";
+    read_of_refused_write: ReadUndecided, run(13, None), "which was refused";
     unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
     tries_stay: LeakAttempts, run(4, BRIEF), "nobody was told of";
     torn_reads: TrustDetails, run(94, None), "allowed were";

@@ -1,7 +1,7 @@
 //! Records which rows are decided, and tells readers what this replica knows about a row (`common::cas::Evidence`).
 
+use super::key::OBJECT;
 use super::promise::{self, promise_key};
-use super::read::OBJECT;
 use super::stored::{self, Stored};
 use super::{Overlay, Tables, TablesError, key};
 use crate::meta::{Space, View};

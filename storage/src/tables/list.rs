@@ -11,8 +11,9 @@
 //! A page is complete up to `next`. It may end early, after [`MAX_VISITED`] rows, so that no request holds
 //! a thread for long: then it may have few entries, even none, and `next` is still ahead of `from`.
 
+use super::key::OBJECT;
 use super::omit::Omitter;
-use super::read::{OBJECT, PAGE_BYTES};
+use super::read::PAGE_BYTES;
 use super::stored::Stored;
 use super::{Tables, TablesError, decided, try_scan};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};

@@ -2,6 +2,7 @@
 //!
 //! A row's *detail* is its bulky part (inline data or a block list), which is stored in a separate keyspace.
 
+use super::key::OBJECT;
 use super::omit::Omitter;
 use super::stored::{self, Stored};
 use super::{Tables, TablesError, counters, decided, try_scan, with_row};
@@ -14,9 +15,6 @@ use hayloft_proto_rpc::message::table::{
     IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
 };
 use serde_bytes::ByteBuf;
-
-/// The suffix that follows the object key in the sort key of an object's own row.
-pub(super) const OBJECT: &[u8] = &[0];
 
 /// Bytes of rows after which a page ends, however many were asked for: it must fit in one reply.
 pub const PAGE_BYTES: usize = 1 << 20;

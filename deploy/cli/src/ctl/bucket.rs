@@ -99,11 +99,11 @@ pub enum BucketCommand {
     /// Enable monotonic reads: a read never returns older data than an earlier one
     #[command(
         long_about = "Enable monotonic reads: a read never returns older data than an earlier one.\n\n\
-        When off (the default), a read sees every write acknowledged before it began, but a write that failed or is \
-        still in progress may be seen by one read and missed by the next. When on, a read that finds replicas in disagreement \
-        first writes its result to a quorum. This costs a round trip, and the read fails if there is no quorum. With an \
-        even number of copies, or while the layout changes, every read pays this cost. All gateways apply the change within a \
-        minute."
+        When off (the default), a read sees every write acknowledged before it began, but an unconditional write that failed \
+        or is still in progress may be seen by one read and missed by the next. When on, a read that cannot prove that a write \
+        has taken effect first asks a write quorum. This costs a round trip or more, and the read fails if there is no quorum. \
+        With an even number of copies, or while the layout changes, the first read after each unconditional write pays this \
+        cost. All gateways apply the change within 30 seconds."
     )]
     SetMonotonicReads {
         /// Name or id of the bucket

@@ -58,10 +58,12 @@ impl Rows {
 
     /// Waits for the decision on an object's row, and finishes it if its writer does not.
     async fn decide(&self, read: ReadRow) -> DomainResult<Decision> {
+        let key = sort_key::split(&read.sort_key).map(|(key, _)| key).unwrap_or_default();
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Never, Stamp::ZERO, None);
         let (stamp, lineage) = operation.read().await.map_err(|error| {
             DomainError::unavailable(format!(
-                "the outcome of an object's last write cannot be determined: {error}"
+                "the outcome of the last write of {:?} cannot be determined: {error}",
+                String::from_utf8_lossy(&key)
             ))
         })?;
         Ok(Decision { row: operation.row().cloned(), stamp, lineage })
@@ -100,7 +102,9 @@ impl Rows {
             if merged.row.is_current() {
                 self.confirmation(consistency, merged, &replies) == Confirmation::Decision
             } else {
+                // If one reply is a read quorum, every prepare has asked all replicas, so no stored attempt was skipped.
                 merged.row.is_live()
+                    && replies.all.len() > 1
                     && merged.proof.is_doubtful_companion(replies.all.len(), replies.from_write_quorum)
                     && self.decides_reads()
             }

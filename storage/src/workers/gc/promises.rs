@@ -4,6 +4,8 @@
 //! that retries needs the entry to learn the outcome of its earlier attempts, which end within minutes. An entry is therefore kept
 //! until it has been seen unchanged twice, `promise_keep` apart on the monotonic clock. If a promise's ballot exceeds its row's stamp, because
 //! its proposer disappeared, the worker settles it by rewriting the row on a quorum with a higher stamp.
+//!
+//! Each pass also decides the rows that have no mark, because their writer died or runs release 0.4. Reads of them need a write quorum until then.
 
 use crate::commit::Job;
 use crate::meta::KeyRange;
@@ -33,6 +35,11 @@ pub const NAME: &str = "promises";
 const PARALLEL: usize = 4;
 /// Entries examined in one step.
 const PAGE: usize = 500;
+/// Rows decided concurrently.
+const DECISIONS: usize = 16;
+/// How often a pass waits for a quorum to decide rows, and for how long. The first pass begins before the peers are connected.
+const MAX_WAITS: u32 = 6;
+const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// The maximum number of entries tracked between passes, at 8 bytes each. Untracked entries are collected in later passes.
 const MAX_SEEN: usize = 1 << 20;
 
@@ -103,6 +110,7 @@ pub struct Promises {
 struct Pass {
     began: Option<Duration>,
     from: Option<Bytes>,
+    waits: u32,
     /// Hashes of the entries of this pass, and of the one before.
     seen: HashSet<u64>,
     previously_seen: HashSet<u64>,
@@ -159,7 +167,7 @@ impl Worker<Background> for Promises {
                 if !remaining.is_zero() {
                     return Ok(Next::After(remaining));
                 }
-                pass.began = Some(now);
+                (pass.began, pass.waits) = (Some(now), 0);
                 pass.previously_seen = std::mem::take(&mut pass.seen);
             }
             KeyRange { from: pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default(), to: None }
@@ -167,6 +175,15 @@ impl Worker<Background> for Promises {
         let page =
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
+        if !self.decide(node, entries.clone()).await? {
+            let mut pass = self.pass.lock();
+            if pass.waits < MAX_WAITS {
+                // The next pass is postponed too, so that no entry is kept for less than `promise_keep`.
+                (pass.began, pass.waits) = (Some(node.env.now() + QUORUM_WAIT), pass.waits + 1);
+                pass.from.get_or_insert_default();
+                return Ok(Next::After(QUORUM_WAIT));
+            }
+        }
         let (mut unchanged, is_finished) = self.find_unchanged(entries, next);
         // Skip partitions in which crash recovery is unfinished. Removing a promise can raise the minimum stamp for new rows (the floor), which
         // could then refuse an acknowledged row that has yet to be replayed.
@@ -186,7 +203,32 @@ impl Worker<Background> for Promises {
 }
 
 impl Promises {
-    /// Settles abandoned promises by rewriting each row with a stamp higher than its promise, and learns the decisions that this node has missed.
+    /// Reads the undecided rows of these entries, which marks them. Returns false if some read failed.
+    async fn decide(&self, node: &Arc<Node>, entries: Vec<promise::Entry>) -> Result<bool, WorkerError> {
+        if entries.is_empty() {
+            return Ok(true);
+        }
+        let rows = node.rows.read_tables(move |tables, view| {
+            entries
+                .iter()
+                .map(|(key, _)| conditional::undecided(tables, view, key))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let read = |row| async move {
+            let mut operation =
+                cas::Operation::new(&node.control.cluster, &self.clock, row, Wanted::Never, None);
+            operation
+                .read()
+                .await
+                .inspect_err(|error| tracing::debug!(%error, "cannot decide a row yet"))
+                .is_ok()
+        };
+        let reads: Vec<_> = rows.await?.into_iter().flatten().map(read).collect();
+        let results: Vec<bool> = futures::stream::iter(reads).buffered(DECISIONS).collect().await;
+        Ok(!results.contains(&false))
+    }
+
+    /// Settles abandoned promises by rewriting each row with a stamp higher than its promise.
     async fn settle(
         &self,
         node: &Arc<Node>,
@@ -194,25 +236,15 @@ impl Promises {
         not_removed: Vec<(Bytes, Bytes)>,
     ) -> Result<(), WorkerError> {
         let rows = node.rows.read_tables(move |tables, view| {
-            let row = |(key, value): &(Bytes, Bytes)| match conditional::unsettled(tables, view, key, value)?
-            {
-                Some(row) => Ok(Some((row, true))),
-                None => Ok(conditional::undecided(tables, view, key)?.map(|row| (row, false))),
-            };
+            let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, view, key, value);
             not_removed.iter().map(row).collect::<Result<Vec<_>, _>>()
         });
-        for (row, needs_rewrite) in rows.await?.into_iter().flatten() {
+        for row in rows.await?.into_iter().flatten() {
             let partition = node.control.cluster.layout().partition_of_key(&row.partition_key);
             if !node.control.is_member(partition) {
                 continue;
             }
-            let cluster = &node.control.cluster;
-            let settled = if needs_rewrite {
-                cas::rewrite(cluster, &self.clock, row).await
-            } else {
-                cas::Operation::new(cluster, &self.clock, row, Wanted::Never, None).read().await.map(drop)
-            };
-            if let Err(error) = settled {
+            if let Err(error) = cas::rewrite(&node.control.cluster, &self.clock, row).await {
                 // The promise stays, and the next pass retries.
                 tracing::debug!(%error, "cannot settle a promise yet");
                 report.error(node.env.now(), &error);
