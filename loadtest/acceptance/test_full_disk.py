@@ -268,8 +268,8 @@ def test_a_read_decides_a_conditional_write_on_a_full_disk(small: NewMachine) ->
     for machine in (lyon, nantes):
         occupy(machine, 4 * MIB)
         assert parsed(hayloft("status", "--json", "--prefix", machine.dir))["state"] == "full"
+    wait_for(lambda: not is_accepted(s3.put_object, "probe", Body=b"x"))
     # Only paris stores it. Without nantes, nobody can tell that it reached no quorum.
     assert not is_accepted(s3.put_object, "log", Body=b"entry", IfNoneMatch="*")
-    assert "Contents" not in s3.list_objects_v2(Bucket="photos")
     nantes.stop()
     assert s3.get_object(Bucket="photos", Key="log")["Body"].read() == b"entry"

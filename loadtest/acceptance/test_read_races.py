@@ -4,6 +4,7 @@ HAYLOFT_RACES sets the number of races in each test.
 """
 
 import hashlib
+import itertools
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -85,11 +86,12 @@ def test_readers_see_only_the_winner_during_layout_changes(own_cluster: Cluster)
     clients = start(own_cluster, spares=1)
     nodes = own_cluster.ctl("status")["nodes"]
     leaving, joining = (next(node["id"] for node in nodes if bool(node.get("role")) == has) for has in (True, False))
+    versions = itertools.count(2)
 
     def replace_node(old: str, new: str) -> None:
         own_cluster.ctl("layout", "remove", old)
         own_cluster.ctl("layout", "assign", new, "--zone", "moving", "--capacity", "1G")
-        own_cluster.ctl("layout", "apply")
+        own_cluster.ctl("layout", "apply", "--version", str(next(versions)))
         own_cluster.ctl("layout", "wait")
 
     number = 0

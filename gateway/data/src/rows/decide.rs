@@ -16,6 +16,8 @@ struct Decision {
     row: Option<CasRow>,
     stamp: RowStamp,
     lineage: Lineage,
+    /// The ballot of the read. If it has rewritten the row, all other attempts below it have lost.
+    ballot: Stamp,
 }
 
 impl Decision {
@@ -30,7 +32,7 @@ impl Decision {
                 && self.has_written(other)
         };
         self.lineage.skips(created..=version.stamp, self.stamp)
-            || version.stamp < self.stamp.stamp()
+            || ballot(version.stamp) < self.ballot.max(self.stamp.stamp())
                 && !self.has_written(version)
                 && versions.iter().any(has_won_instead)
     }
@@ -66,7 +68,7 @@ impl Rows {
                 String::from_utf8_lossy(&key)
             ))
         })?;
-        Ok(Decision { row: operation.row().cloned(), stamp, lineage })
+        Ok(Decision { row: operation.row().cloned(), stamp, lineage, ballot: operation.stamp() })
     }
 
     /// Reads the decided state of an object's row.
@@ -166,12 +168,16 @@ mod tests {
         for stamp in [20, 30, 40] {
             lineage.push(Step { stamp: at(stamp), base: RowStamp::Row(at(stamp - 10)) });
         }
-        let decision =
-            Decision { row: Some(CasRow::Object(version((38, 40)))), stamp: RowStamp::Row(at(40)), lineage };
+        let decision = Decision {
+            row: Some(CasRow::Object(version((38, 40)))),
+            stamp: RowStamp::Row(at(40)),
+            lineage,
+            ballot: at(50),
+        };
         // Losing attempts have restamped some of each kind.
         let real = [(5, 10), (18, 20), (28, 35), (38, 45)].map(version);
-        let lost = [(12, 15), (13, 25), (32, 33), (42, 43)].map(version);
-        let all = [real.clone(), lost].concat();
+        let lost = [(12, 15), (13, 25), (32, 33), (34, 47), (42, 43)].map(version);
+        let all = [&real[..], &lost].concat();
         assert!(all.iter().filter(|row| !decision.excludes(row, &all)).eq(&real));
     }
 }
