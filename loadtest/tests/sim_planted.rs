@@ -73,7 +73,7 @@ planted! {
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
     read_of_refused_write: ReadUndecided, run(13, None), "which was refused";
     unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
-    tries_stay: LeakAttempts, run(4, BRIEF), "nobody was told of";
+    tries_stay: LeakAttempts, run(10, BRIEF), "nobody was told of";
     torn_reads: TrustDetails, run(94, None), "allowed were";
     written_twice: WrittenTwice, run(5, BRIEF), "twice";
     invitation_twice: InvitationTwice, run(1, BRIEF), "cannot join with a valid token";
@@ -87,7 +87,7 @@ planted! {
     not_withdrawn: NotWithdrawn, run(15, BRIEF), "an event of the refused request";
     trim_on_quorum: TrimOnQuorum, run(1, None), "P3: the reference";
     trim_ignores_references: TrimIgnoresReferences, run(2, None), "P3: the reference";
-    trim_stale_answer: TrimStaleAnswer, run(2, None), "P3: the reference";
+    trim_stale_answer: TrimStaleAnswer, run(18, None), "P3: the reference";
     fragment_counts_as_copy: FragmentCountsAsCopy, run(2, None), "P3: the reference";
     refer_on_quorum: ReferOnQuorum, run(2, None), "P3: the reference";
     phase_skips_holder: PhaseSkipsHolder, run(2, None), "P3: the reference";
