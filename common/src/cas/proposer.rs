@@ -554,7 +554,7 @@ impl<V: Stamped> Proposer<V> {
             return Next::Wait;
         }
         self.unacked.retain(|unacked| !unacked.all_refused());
-        // Whoever has interrupted a read may decide the row, so the read looks again before it asks for promises.
+        // The competing proposer may decide the row, so a read checks it again before it asks for promises.
         self.may_decline |= self.is_read();
         self.stage = Stage::Idle;
         Next::Restart
