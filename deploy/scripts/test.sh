@@ -210,6 +210,7 @@ rust-sdk)
     ;;
 processes) build; processes ;;
 porcupine)
+    go -C loadtest/porcupine vet .
     build
     for reads in "" --monotonic; do
         step "Porcupine $reads"

@@ -44,8 +44,8 @@ impl Node {
     }
 
     /// As [`Node::claim_space`], for one atomic write. Only a full node reads its stored rows to find the write's priority.
-    pub(crate) async fn admit_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
-        if self.claim_space(Priority::NewData, total_bytes(rows)).await.is_ok() {
+    pub(crate) async fn admit_rows(&self, rows: &[RowBytes], at_least: Priority) -> Result<(), RpcError> {
+        if self.claim_space(at_least, total_bytes(rows)).await.is_ok() {
             return Ok(());
         }
         let copy = rows.to_vec();

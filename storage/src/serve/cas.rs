@@ -41,12 +41,8 @@ impl Service {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_key_conflicts(&message.rows, |_, _| true).await?;
-        if message.is_for_read {
-            let bytes = message.rows.iter().map(|row| row.bytes.len() as u64).sum();
-            self.node.claim_space(Priority::Compaction, bytes).await?;
-        } else {
-            self.node.admit_rows(&message.rows).await?;
-        }
+        let at_least = if message.is_for_read { Priority::Compaction } else { Priority::NewData };
+        self.node.admit_rows(&message.rows, at_least).await?;
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows::new(WriteMode::Merge, message.rows);
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;

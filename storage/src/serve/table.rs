@@ -2,6 +2,7 @@
 
 use super::repair_row::is_damaged;
 use super::{HandlerResult, Request, Service, reply};
+use crate::budget::Priority;
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
 use crate::tables::with_row;
@@ -35,7 +36,7 @@ impl Service {
         self.check_overwrite(message.mode, &message.rows).await?;
         // Merges of replicated rows need no feed events, because the original writes already recorded them.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
-        self.node.admit_rows(&message.rows).await?;
+        self.node.admit_rows(&message.rows, Priority::NewData).await?;
         let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());
         let job = if redo_pin.is_some() { job.without_sync() } else { job };
         let outcome = self.node.rows.submit_at(epoch, job).await?;

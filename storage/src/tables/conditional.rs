@@ -15,9 +15,7 @@ use super::stored::{self, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, with_row};
 use crate::meta::{Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::{
-    AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _, is_ballot,
-};
+use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _};
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
@@ -31,8 +29,6 @@ struct LocalRow {
     row_stamp: RowStamp,
     /// The row came from its writer rather than from another replica, or is known to be decided.
     is_settled: bool,
-    /// The row is an object's, was written with a ballot, and is not known to be decided.
-    is_undecided: bool,
 }
 
 impl Tables {
@@ -54,19 +50,11 @@ impl Tables {
             LocalRow {
                 row_stamp: RowStamp::Row(row.stamp()),
                 is_settled: stored.direct || stored.is_decided(),
-                is_undecided: request.table == TableId::Object
-                    && is_ballot(row.stamp())
-                    && !stored.is_decided(),
                 row: Some(row),
             }
         } else {
             let floor = self.floor(overlay, request.table, &request.partition_key)?.unwrap_or(Stamp::ZERO);
-            LocalRow {
-                row: None,
-                row_stamp: RowStamp::Absent { floor },
-                is_settled: false,
-                is_undecided: false,
-            }
+            LocalRow { row: None, row_stamp: RowStamp::Absent { floor }, is_settled: false }
         };
         Ok((key, local_row))
     }
@@ -244,7 +232,7 @@ impl Tables {
                 self.raise_floor(overlay, &floor, now_ms)?;
             }
             // Readers take a row without an entry to be decided.
-            Forget::Now if local_row.is_undecided => return Ok(false),
+            Forget::Now if self.lacks_mark(&*overlay, &request)? => return Ok(false),
             Forget::Now => {}
         }
         overlay.delete(Space::Promise, key.to_vec());
@@ -264,11 +252,4 @@ pub fn unsettled(
     let overlay = Overlay::new(view);
     let (_, local_row) = tables.local_row(&overlay, &request)?;
     Ok((read(value)?.forget(local_row.row_stamp) == Forget::Keep).then_some(request))
-}
-
-/// Returns the row key of a promise entry whose row is not known to be decided. A read of the row decides it.
-pub(crate) fn undecided(tables: Tables, view: &dyn View, key: &[u8]) -> Result<Option<ReadRow>, TablesError> {
-    let Some(request) = row_of(key) else { return Ok(None) };
-    let (_, local_row) = tables.local_row(&Overlay::new(view), &request)?;
-    Ok(local_row.is_undecided.then_some(request))
 }

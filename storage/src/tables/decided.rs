@@ -2,15 +2,31 @@
 
 use super::key::OBJECT;
 use super::promise::{self, promise_key};
-use super::stored::{self, Stored};
+use super::stored::{self, Source, Stored};
 use super::{Overlay, Tables, TablesError, key};
 use crate::meta::{Space, View};
-use hayloft_common::cas::Evidence;
+use hayloft_common::cas::{Evidence, is_ballot};
 use hayloft_common::schema::{ObjectRow, Row as _, TableId, sort_key};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto_rpc::message::cas::MarkDecided;
+use hayloft_proto_rpc::message::table::ReadRow;
 
 impl Tables {
+    /// Whether this is an object's row that was written with a ballot, and is not marked as decided. A read of the row marks it.
+    pub(crate) fn lacks_mark(
+        self,
+        source: &(impl Source + ?Sized),
+        row: &ReadRow,
+    ) -> Result<bool, TablesError> {
+        if row.table != TableId::Object {
+            return Ok(false);
+        }
+        let key = self.key(&row.partition_key, &row.sort_key);
+        let Some(value) = source.value(Space::Table(row.table), key.as_bytes())? else { return Ok(false) };
+        let stored = Stored::parse(row.table, key.as_bytes(), &value)?;
+        Ok(!stored.is_decided() && is_ballot(stored.decode_short::<ObjectRow>(key.as_bytes())?.stamp))
+    }
+
     /// Marks an object's row and its companion rows as decided, unless the row has another stamp.
     pub fn mark_decided(&self, overlay: &mut Overlay<'_>, request: &MarkDecided) -> Result<(), TablesError> {
         let MarkDecided { partition_key, sort_key, stamp } = request;

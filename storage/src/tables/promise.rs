@@ -22,7 +22,7 @@ pub fn promise_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a promise key into the key of its row.
-pub(super) fn row_of(key: &[u8]) -> Option<ReadRow> {
+pub(crate) fn row_of(key: &[u8]) -> Option<ReadRow> {
     let table = TableId::try_from(*key.get(2)?).ok().filter(|table| supports_cas(*table))?;
     let length = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
     let (partition_key, sort_key) = key.get(5..)?.split_at_checked(length)?;

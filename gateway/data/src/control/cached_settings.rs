@@ -43,6 +43,11 @@ impl Settings {
         origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
+    /// The time in microseconds below which imported versions get their ids. Zero if the bucket never had an origin.
+    pub(crate) fn import_ceiling(&self) -> u64 {
+        self.row.documents.get(&Origin::NUMBER).map_or(0, |document| document.stamp.micros)
+    }
+
     pub fn versioning_mode(&self) -> DomainResult<VersioningMode> {
         match self.versioning.get() {
             Some(versioning) => Ok(*versioning),

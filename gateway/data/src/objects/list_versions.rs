@@ -178,13 +178,21 @@ impl Objects {
             })
             .collect();
         let (consistency, to, readers) = (Consistency::of(&bucket.row), to.as_deref(), to_refill.len());
+        let import_ceiling = self.control.settings(bucket.id()).await?.import_ceiling();
         let reads = to_refill.into_iter().map(|shard| async move {
             let mut round = round;
             loop {
                 let size = shard.reads.size(round, &shard.from, readers);
                 let page = self
                     .rows
-                    .read_version_page(consistency, &shard.partition_key, &shard.from, to, size)
+                    .read_version_page(
+                        consistency,
+                        &shard.partition_key,
+                        &shard.from,
+                        to,
+                        size,
+                        import_ceiling,
+                    )
                     .await?;
                 shard.reads.record(&shard.from, &page, 0)?;
                 let is_full = page.rows.len() >= size.limit;

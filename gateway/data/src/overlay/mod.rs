@@ -34,7 +34,7 @@ use hayloft_common::boxed;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{self, Setting as _};
+use hayloft_common::schema::setting;
 use in_flight::InFlight;
 use journal::Journal;
 use remote::{Connector, RemoteBucket, unexpected};
@@ -148,12 +148,11 @@ impl Overlay {
         let Some(setting) = settings.active_origin()? else {
             return Ok(None);
         };
-        let document = settings.row.documents.get(&setting::Origin::NUMBER);
         Ok(Some(Origin {
             remote: self.connect(setting)?,
             is_filled: setting.is_filled,
             id: id_of(setting),
-            since: document.map_or(0, |document| document.stamp.micros),
+            since: settings.import_ceiling(),
         }))
     }
 

@@ -22,10 +22,10 @@ struct Decision {
 
 impl Decision {
     /// Whether `version`, one of the key's `versions`, was created by an attempt that has lost, or that follows this decision.
-    fn excludes(&self, version: &ObjectRow, versions: &[ObjectRow]) -> bool {
+    fn excludes(&self, version: &ObjectRow, versions: &[ObjectRow], import_ceiling: u64) -> bool {
         let Some(created) = created_at(version) else { return false };
         // Another losing attempt may have restamped the version above the winner. But a version's id lies between the base and the ballot
-        // of its write, so only one of those in that range is real.
+        // of its write, so only one of those in that range is real. Imported versions have older ids, so the rule does not cover them.
         let has_won_instead = |other: &ObjectRow| {
             created_at(other)
                 .is_some_and(|at| self.lineage.skips(at.min(created)..=at.max(created), self.stamp))
@@ -33,6 +33,7 @@ impl Decision {
         };
         self.lineage.skips(created..=version.stamp, self.stamp)
             || ballot(version.stamp) < self.ballot.max(self.stamp.stamp())
+                && created.micros >= import_ceiling
                 && !self.has_written(version)
                 && versions.iter().any(has_won_instead)
     }
@@ -97,6 +98,7 @@ impl Rows {
         from: &[u8],
         to: Option<&[u8]>,
         size: ReadSize,
+        import_ceiling: u64,
     ) -> DomainResult<MergedRange<ObjectRow>> {
         let (mut page, replies, _) =
             self.fetch_page::<ObjectRow>(consistency, partition_key, from, to, size).await?;
@@ -116,7 +118,9 @@ impl Rows {
         page.rows.retain(|_, merged| !keys.contains(&merged.row.key));
         self.confirm(consistency, partition_key, &mut page.rows, &replies).await?;
         let end = page.next.as_deref().or(to);
-        let reads = keys.iter().map(|key| self.decided_versions(consistency, partition_key, key, from, end));
+        let reads = keys
+            .iter()
+            .map(|key| self.decided_versions(consistency, partition_key, key, from, end, import_ceiling));
         let rows = all(reads.collect()).await?;
         page.rows.extend(rows.into_iter().flatten().map(|row| (row.sort_key(), MergedRow::new(row, &[]))));
         Ok(page)
@@ -130,6 +134,7 @@ impl Rows {
         key: &str,
         from: &[u8],
         to: Option<&[u8]>,
+        import_ceiling: u64,
     ) -> DomainResult<Vec<ObjectRow>> {
         let current_key = ObjectRow::current_key(key);
         let decision = self.decide(object_row(partition_key, &current_key)).await?;
@@ -139,8 +144,11 @@ impl Rows {
         let end = end_of_key.into_iter().chain(to.map(<[u8]>::to_vec)).min();
         let (versions, _) =
             self.read_range::<ObjectRow>(consistency, partition_key, first, end, usize::MAX).await?;
-        let mut rows: Vec<_> =
-            versions.iter().filter(|row| !decision.excludes(row, &versions)).cloned().collect();
+        let mut rows: Vec<_> = versions
+            .iter()
+            .filter(|row| !decision.excludes(row, &versions, import_ceiling))
+            .cloned()
+            .collect();
         if let Some(CasRow::Object(mut current)) = decision.row.filter(|_| from <= &current_key[..]) {
             current.detach();
             rows.push(current);
@@ -178,6 +186,7 @@ mod tests {
         let real = [(5, 10), (18, 20), (28, 35), (38, 45)].map(version);
         let lost = [(12, 15), (13, 25), (32, 33), (34, 47), (42, 43)].map(version);
         let all = [&real[..], &lost].concat();
-        assert!(all.iter().filter(|row| !decision.excludes(row, &all)).eq(&real));
+        assert!(all.iter().filter(|row| !decision.excludes(row, &all, 0)).eq(&real));
+        assert!(!decision.excludes(&version((13, 25)), &all, 14), "an imported version is real");
     }
 }

@@ -175,7 +175,7 @@ impl Worker<Background> for Promises {
         let page =
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
-        if !self.decide(node, entries.clone()).await? {
+        if !self.decide(node, report, &entries).await? {
             let mut pass = self.pass.lock();
             if pass.waits < MAX_WAITS {
                 // The next pass is postponed too, so that no entry is kept for less than `promise_keep`.
@@ -204,15 +204,18 @@ impl Worker<Background> for Promises {
 
 impl Promises {
     /// Reads the undecided rows of these entries, which marks them. Returns false if some read failed.
-    async fn decide(&self, node: &Arc<Node>, entries: Vec<promise::Entry>) -> Result<bool, WorkerError> {
-        if entries.is_empty() {
+    async fn decide(
+        &self,
+        node: &Arc<Node>,
+        report: &Report,
+        entries: &[promise::Entry],
+    ) -> Result<bool, WorkerError> {
+        let rows: Vec<_> = entries.iter().filter_map(|(key, _)| promise::row_of(key)).collect();
+        if rows.is_empty() {
             return Ok(true);
         }
         let rows = node.rows.read_tables(move |tables, view| {
-            entries
-                .iter()
-                .map(|(key, _)| conditional::undecided(tables, view, key))
-                .collect::<Result<Vec<_>, _>>()
+            Ok(rows.into_iter().map(|row| (tables.lacks_mark(view, &row), row)).collect::<Vec<_>>())
         });
         let read = |row| async move {
             let mut operation =
@@ -223,7 +226,15 @@ impl Promises {
                 .inspect_err(|error| tracing::debug!(%error, "cannot decide a row yet"))
                 .is_ok()
         };
-        let reads: Vec<_> = rows.await?.into_iter().flatten().map(read).collect();
+        let mut reads = Vec::new();
+        for (lacks_mark, row) in rows.await? {
+            match lacks_mark {
+                Ok(true) => reads.push(read(row)),
+                Ok(false) => {}
+                // One damaged row must not stop the pass.
+                Err(error) => report.error(node.env.now(), &error),
+            }
+        }
         let results: Vec<bool> = futures::stream::iter(reads).buffered(DECISIONS).collect().await;
         Ok(!results.contains(&false))
     }
