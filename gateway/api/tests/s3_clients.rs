@@ -168,18 +168,26 @@ async fn a_misaddressed_virtual_hosted_request_fails_with_advice() {
 }
 
 #[tokio::test]
-async fn a_path_style_endpoint_may_begin_with_the_name_of_a_bucket() {
+async fn only_ambiguous_writes_are_refused_at_an_endpoint_that_begins_with_a_bucket() {
     let world = world().await;
+    for target in ["/other", "/other/key", "/www.example"] {
+        world.client.send(ask("PUT", target).header("host", "photos.example.test")).await.expect(200);
+    }
+    let dotted = ask("DELETE", "/other/key").header("host", "WWW.example.home.test.:3900");
+    assert!(world.client.send(dotted).await.expect(400).text().contains(".home.test"));
     for (method, target, status) in [
         ("PUT", "/photos", 200),
-        ("PUT", "/other", 200),
         ("GET", "/", 200),
         ("GET", "/?prefix=ph", 200),
         ("HEAD", "/other", 200),
         ("PUT", "/photos/key", 200),
-        ("PUT", "/other/key", 200),
-        ("DELETE", "/other/key", 204),
-        ("DELETE", "/other", 204),
+        ("DELETE", "/other?cors", 204),
+        ("PUT", "/other/key", 400),
+        ("POST", "/other/key?uploads", 400),
+        ("DELETE", "/other/key", 400),
+        ("DELETE", "/other?tagging", 400),
+        ("DELETE", "/other", 400),
+        ("GET", "/other/key", 200),
     ] {
         world.client.send(ask(method, target).header("host", "photos.example.test")).await.expect(status);
     }

@@ -1,10 +1,12 @@
 //! Recognizes virtual-hosted requests for a host name that is not below `root_domain`.
 //!
-//! The host name alone never causes a refusal: a path-style endpoint may begin with the name of a bucket too.
+//! A path-style endpoint may begin with the name of a bucket too, so the host name causes a refusal only of writes that are valid in both styles.
 
+use super::S3Config;
 use super::error::{Code, S3Error, S3Result};
 use super::operation::Level;
 use super::operations::{self, SUB_RESOURCES};
+use futures::future::try_join_all;
 use hayloft_common::schema::KeyRow;
 use hayloft_gateway_data::Gateway;
 use hayloft_gateway_http::query::Query;
@@ -13,6 +15,7 @@ use http::{HeaderMap, Method};
 use std::net::Ipv4Addr;
 
 const ADVICE: &str = "use path-style addressing in the client, or set s3_api.root_domain on the gateway.";
+const MAX_NAME_BYTES: usize = 63;
 /// Parameters that only operations on an object have.
 const OBJECT_PARAMETERS: [&str; 3] = ["versionId", "uploadId", "partNumber"];
 /// Parameters that only a listing of one bucket has.
@@ -62,25 +65,43 @@ pub(super) fn may_be_misaddressed(error: &S3Error) -> bool {
     matches!(error.code, Code::NoSuchBucket | Code::InvalidBucketName | Code::MalformedXML)
 }
 
-/// Whether a CreateBucket request has the metadata of an object. This suggests a misaddressed PutObject but does not prove it,
-/// because some clients add headers to every request.
-pub(super) fn has_object_metadata(headers: &HeaderMap) -> bool {
-    headers.keys().any(|name| name.as_str().starts_with("x-amz-meta-"))
-}
-
-/// Returns a hint if the host name starts with a different bucket than the path. Only reveals buckets that the key has rights on.
+/// Returns advice if the host name begins with another of the key's buckets than `addressed`, and no setting says what the host name means.
 pub(super) async fn hint(
     gateway: &Gateway,
+    config: &S3Config,
     key: Option<&KeyRow>,
     host: &str,
     addressed: &str,
-) -> Option<String> {
-    let name = vhost::without_port(host).to_ascii_lowercase();
-    let (label, _) =
-        name.split_once('.').filter(|(label, _)| *label != addressed && name.parse::<Ipv4Addr>().is_err())?;
-    let access = gateway.control.bucket_access(Some(&key?.id), label, false).await.ok()?;
-    access
-        .permissions
-        .any()
-        .then(|| format!("The host name begins with the bucket {label}. If you meant that bucket, {ADVICE}"))
+) -> S3Result<Option<String>> {
+    let (name, root_domain) =
+        (vhost::without_port(host).trim_end_matches('.'), config.root_domain.as_deref());
+    let public = config.auth.public.as_ref().map(|public| vhost::without_port(&public.host));
+    let is_declared = name.parse::<Ipv4Addr>().is_ok()
+        || root_domain
+            .into_iter()
+            .chain(public)
+            .any(|endpoint| endpoint.trim_matches('.').eq_ignore_ascii_case(name))
+        || vhost::bucket_of_host(host, root_domain).is_some();
+    let Some(key) = key.filter(|_| !is_declared) else { return Ok(None) };
+    let (name, control) = (name.to_ascii_lowercase(), &gateway.control);
+    // The name of a bucket may contain dots.
+    let prefixes =
+        name.match_indices('.').take_while(|(end, _)| *end <= MAX_NAME_BYTES).map(|(end, _)| &name[..end]);
+    let prefixes: Vec<&str> = prefixes.filter(|prefix| *prefix != addressed).collect();
+    let buckets = try_join_all(prefixes.iter().map(|prefix| control.granted_bucket(key, prefix))).await?;
+    for (bucket, id) in prefixes.into_iter().zip(buckets) {
+        if id.is_some() && id != control.granted_bucket(key, addressed).await? {
+            // Other clients rely on a root domain that is set.
+            let path_style = match root_domain {
+                Some(_) => "set s3_api.public_url to this endpoint".to_owned(),
+                None => format!("set it to \".{name}\""),
+            };
+            return Ok(Some(format!(
+                "The host name begins with the bucket {bucket}. If you meant that bucket, set s3_api.root_domain = \"{}\" on the gateway. \
+                 If the path names the bucket, {path_style}.",
+                &name[bucket.len()..]
+            )));
+        }
+    }
+    Ok(None)
 }

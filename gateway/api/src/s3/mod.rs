@@ -49,7 +49,6 @@ use crate::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline, PipelineError
 use error::{Code, S3Error, S3Result};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
-use hayloft_common::schema::KeyRow;
 use hayloft_gateway_data::Gateway;
 use hayloft_gateway_http::query::Query;
 use hayloft_gateway_http::server::RequestInfo;
@@ -91,12 +90,27 @@ impl BucketHandler for S3Api {
 }
 
 impl S3 {
-    /// Advice for a path-style request whose host name begins with another of the key's buckets.
-    async fn addressing_hint(&self, key: Option<&KeyRow>, host: &str, path: &str) -> Option<String> {
-        if vhost::bucket_of_host(host, self.config.root_domain.as_deref()).is_some() {
-            return None;
+    /// Refuses a path-style write that would change another bucket if the client meant it as a virtual-hosted one.
+    fn check_unambiguous<'a>(
+        &'a self,
+        method: &Method,
+        host: &'a str,
+        request: &'a S3Request,
+    ) -> impl Future<Output = S3Result<()>> + use<'a> {
+        let is_object_write = !method.is_safe()
+            && (request.operation.level == Level::Object
+                || request.query.get("x-id").is_none()
+                    && route::route(method, Level::Object, &request.query, &request.headers).is_ok());
+        let key = request.requester.caller.key.as_deref().filter(|_| is_object_write);
+        let hint = addressing::hint(&self.gateway, &self.config, key, host, &request.bucket);
+        async {
+            match hint.await? {
+                Some(hint) => Err(S3Error::invalid_request(format!(
+                    "Nothing was changed, because the request's bucket is ambiguous. {hint}"
+                ))),
+                None => Ok(()),
+            }
         }
-        Box::pin(addressing::hint(&self.gateway, key, host, &self.bucket(host, path)?)).await
     }
 
     /// Turns a PostObject request into the PutObject request that its form stands for.
@@ -205,18 +219,14 @@ impl Api for S3 {
                 (actor, operation.describe_change(&request.bucket))
             });
             let key = request.requester.caller.key.clone();
-            if operation.name == "CreateBucket"
-                && addressing::has_object_metadata(&request.headers)
-                && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
-            {
-                let text = format!("The request has an object's metadata, but would create a bucket. {hint}");
-                return Err(S3Error::invalid_request(text));
-            }
+            self.check_unambiguous(&head.method, &head.host, &request).await?;
             let mut outcome =
                 op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
             if let Err(error) = &mut outcome
                 && addressing::may_be_misaddressed(error)
-                && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
+                && let Some(bucket) = self.bucket(&head.host, &head.path)
+                && let Ok(Some(hint)) =
+                    addressing::hint(&self.gateway, &self.config, key.as_deref(), &head.host, &bucket).await
             {
                 error.message = format!("{}. {hint}", error.message.trim_end_matches('.'));
             }

@@ -51,6 +51,8 @@ pub struct Control {
     /// Admin tokens. They expire instead of being refreshed.
     tokens: TtlCache<String, Arc<AdminTokenRow>>,
     names: TtlCache<String, BucketId>,
+    /// Parts of host names that name no bucket. Each has the number of buckets of the key that asked, so that a new grant causes a new lookup.
+    unused_names: TtlCache<(String, usize), ()>,
     buckets: TtlCache<BucketId, Arc<BucketRow>>,
     settings: TtlCache<BucketId, Arc<cached_settings::Settings>>,
     usages: Usages,
@@ -83,6 +85,7 @@ impl Control {
             keys: TtlCache::new(cache()),
             tokens: TtlCache::new((config.control_entries, CONTROL_REFRESH)),
             names: TtlCache::new(cache()),
+            unused_names: TtlCache::new(cache()),
             buckets: TtlCache::new(cache()),
             settings: TtlCache::new(cache()),
             usages: Usages::new(config.control_entries),

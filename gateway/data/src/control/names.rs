@@ -9,7 +9,7 @@ use hayloft_common::boxed;
 use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::{AliasRow, BucketRow, KeyId, Row as _, TableId, control_partition_key};
+use hayloft_common::schema::{AliasRow, BucketRow, KeyId, KeyRow, Row as _, TableId, control_partition_key};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
@@ -53,6 +53,30 @@ impl Control {
             Some(id) => Ok(Some(id)),
             None => Ok(self.read_alias(name).await?.and_then(|row| row.target.value)),
         }
+    }
+
+    /// The bucket of this name, if `key` has permissions on it. Unused names are cached too, because every write asks about its host name.
+    #[boxed]
+    pub async fn granted_bucket(&self, key: &KeyRow, name: &str) -> DomainResult<Option<BucketId>> {
+        let (now, entry) = (self.rows.env.now(), (name.to_owned(), key.buckets.len()));
+        let local = key.local_aliases.get(name).and_then(|alias| alias.value);
+        let id = match local.or_else(|| self.names.get(now, &entry.0)) {
+            None if check_name(name).is_ok() && self.unused_names.get(now, &entry).is_none() => {
+                self.read_unused_name(entry).await?
+            }
+            known => known,
+        };
+        Ok(id.filter(|id| key.buckets.get(id).is_some_and(|permissions| permissions.value.any())))
+    }
+
+    pub(super) async fn read_unused_name(&self, entry: (String, usize)) -> DomainResult<Option<BucketId>> {
+        let read_at = self.rows.env.now();
+        let id = self.alias_target(&entry.0, true).await?;
+        match id {
+            Some(_) => self.unused_names.remove(&entry),
+            None => self.unused_names.put(read_at, entry, ()),
+        }
+        Ok(id)
     }
 
     /// The alias row of a name, by quorum.

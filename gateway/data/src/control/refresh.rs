@@ -31,6 +31,8 @@ impl Control {
         join_all(keys.iter().map(|id| self.key_info(id))).await;
         let names = self.names.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         join_all(names.iter().map(|name| self.read_alias(name))).await;
+        let unused = self.unused_names.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
+        join_all(unused.into_iter().map(|entry| self.read_unused_name(entry))).await;
         let buckets = self.buckets.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         join_all(buckets.iter().map(|id| self.bucket_row(*id))).await;
     }
