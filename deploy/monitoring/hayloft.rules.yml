@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "The cluster has been degraded for 30 minutes"
           description: "Run `hayloft status` for the cause and the remedy."
+      - alert: HayloftNeedsAttention
+        expr: "max(hayloft_cluster_needs_attention) == 1 and min(cluster_healthy) == 1"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "All nodes are serving, but a warning needs attention"
+          description: "Run `hayloft status` for the cause and the remedy."
       - alert: HayloftDiskSetAside
         expr: "hayloft_disk_healthy == 0"
         for: 1m

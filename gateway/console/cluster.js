@@ -3,7 +3,7 @@
 import { act, mayCall, read } from "./api.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
-import { readHealth } from "./health.js";
+import { healthWarnings, readHealth } from "./health.js";
 import { addMachine } from "./machine-add.js";
 import { conversionNotice, kindOf, nextSteps, otherMachinesCard, removalButton, reviewCard } from "./machines.js";
 import { gatewayName, gatewayState, lastSeen, nameList, routeText, stateLabel, zonesOf } from "./nodes.js";
@@ -21,7 +21,6 @@ import {
   say,
   show,
   table,
-  warningList,
   withCode,
 } from "./ui.js";
 
@@ -342,7 +341,7 @@ export async function showCluster(place, session) {
     const view = { session, status, health, gateways, roster: roster?.roster ? roster : null, changed: draw };
     update(
       content,
-      warningList(health.warnings ?? [], health.warningManual),
+      healthWarnings(health, draw),
       nextSteps(session, status),
       reviewCard(review, view),
       progress,

@@ -1,9 +1,9 @@
 // The cluster's health, and the banner that reports trouble on every page. The gateway reaches the verdict.
 
-import { read, Refused } from "./api.js";
+import { act, read, Refused } from "./api.js";
 import { h, update } from "./dom.js";
 import { icon } from "./icons.js";
-import { manualLink, poll, withCode } from "./ui.js";
+import { ask, button, manualLink, notice, poll, withCode } from "./ui.js";
 
 const INTERVAL = 10_000;
 /** @type {Record<Api.HealthStatus, {tone: import("./ui.js").Tone, title: string}>} */
@@ -12,6 +12,8 @@ const VERDICTS = {
   degraded: { tone: "warn", title: "Degraded" },
   unavailable: { tone: "bad", title: "Unavailable" },
 };
+
+const NEEDS_ATTENTION = { ...VERDICTS.degraded, title: "Needs attention" };
 
 export const banner = h("div", { role: "status" });
 /** @type {Promise<Api.ClusterHealth> | undefined} */
@@ -24,7 +26,10 @@ export function verdictOf(health) {
   const needsLayout = !health.redundancy && health.storageNodes === 0 && health.connectedNodes > 0;
   return needsLayout
     ? { ...VERDICTS.degraded, title: "Not set up", needsLayout }
-    : { ...VERDICTS[health.status], needsLayout };
+    : {
+        ...(health.status === "healthy" && health.needsAttention ? NEEDS_ATTENTION : VERDICTS[health.status]),
+        needsLayout,
+      };
 }
 
 /**
@@ -60,20 +65,52 @@ function showBanner(tone, title, text, ...links) {
 function report(health) {
   const { tone, title, needsLayout } = verdictOf(health);
   const { summary = "", problems = [] } = health;
+  const details = h("a", { href: "#/" }, "Details");
   if (needsLayout) showBanner(tone, title, summary, h("a", { href: "#/layout" }, "Create the layout"));
-  else if (tone === "good" && !problems.length) update(banner);
-  else {
-    const details = h("a", { href: "#/" }, "Details");
-    // One problem is named. For several, the summary of a cluster in trouble says more than the first of them.
-    const text = problems.length === 1 || tone === "good" ? (problems[0] ?? summary) : summary;
-    showBanner(
-      tone === "bad" ? tone : "warn",
-      tone === "good" ? "Needs attention" : title,
-      text,
-      details,
-      helpLink(health, 0),
+  else if (tone === "good") update(banner);
+  else if (health.status === "healthy") showBanner(tone, title, openWarnings(health)[0]?.what ?? summary, details);
+  // One problem is named. For several, the summary of a cluster in trouble says more than the first of them.
+  else
+    showBanner(tone, title, problems.length === 1 ? (problems[0] ?? summary) : summary, details, helpLink(health, 0));
+}
+
+/**
+ * The warnings that are not accepted, the most urgent first.
+ * @param {Api.ClusterHealth} health
+ */
+export function openWarnings({ warningDetails = [] }) {
+  return warningDetails.filter(({ isAccepted }) => !isAccepted);
+}
+
+/**
+ * A notice for each open warning, and the accepted ones folded away.
+ * @param {Api.ClusterHealth} health
+ * @param {() => unknown} changed
+ */
+export function healthWarnings(health, changed) {
+  /** @param {Api.WarningDetail} warning */
+  const line = ({ id, what, advice, manual, isAccepted }) => {
+    const toggle = async () => {
+      await act("AcceptWarnings", { ids: id ? [id] : [], undo: isAccepted });
+      await changed();
+    };
+    const text = h("p", {}, withCode(what), " This warning is hidden for everyone until it changes.");
+    const confirm = () => ask({ title: "Accept this warning?", text, action: "Accept" }, toggle);
+    return h(
+      "p",
+      {},
+      withCode(`${what} ${advice} `),
+      manualLink(manual.replace(".md", ""), "How to fix this"),
+      " ",
+      id && button(isAccepted ? "Show again" : "Accept", isAccepted ? toggle : confirm, "small", { "data-key": id }),
     );
-  }
+  };
+  const accepted = (health.warningDetails ?? []).filter(({ isAccepted }) => isAccepted);
+  return [
+    ...openWarnings(health).map((warning) => notice("warn", line(warning))),
+    accepted.length > 0 &&
+      h("details", {}, h("summary", {}, `Accepted warnings: ${accepted.length}`), accepted.map(line)),
+  ];
 }
 
 /** Reads the health and updates the banner. Concurrent callers share one request. */

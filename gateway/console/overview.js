@@ -4,7 +4,7 @@ import { read } from "./api.js";
 import { bandwidthCard } from "./bandwidth.js";
 import { h, update } from "./dom.js";
 import { eventList } from "./events.js";
-import { readHealth } from "./health.js";
+import { healthWarnings, readHealth } from "./health.js";
 import { icon } from "./icons.js";
 import { zonesOf } from "./nodes.js";
 import { clusterMap } from "./overview/map.js";
@@ -13,7 +13,7 @@ import { figures, problemList, shareCards, verdict } from "./overview/summary.js
 import { trafficCard } from "./overview/traffic.js";
 import { layoutProgress, repairProgress } from "./progress.js";
 import { recoveryPointsCard } from "./recovery-points.js";
-import { card, failure, poll, warningList } from "./ui.js";
+import { card, failure, poll } from "./ui.js";
 
 /**
  * Turns a failure into a value. Parts of the page may fail, in an outage or for a token with a narrow scope, and the
@@ -73,7 +73,7 @@ export async function showOverview(place) {
       state,
       verdict(health),
       problemList(health),
-      warningList(health.warnings ?? [], health.warningManual),
+      healthWarnings(health, drawState),
       !(history instanceof Error) && layoutProgress(history),
       h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
       shareCards(health),

@@ -154,16 +154,13 @@ export function withCode(text) {
 /**
  * The gateway's warnings as one notice, if there are any.
  * @param {string[]} warnings
- * @param {string[]} [sections] of the manual, one for each warning
  */
-export function warningList(warnings, sections = []) {
-  const link = (/** @type {string | undefined} */ section) =>
-    section && manualLink(section.replace(".md", ""), "How to fix this");
+export function warningList(warnings) {
   return (
     warnings.length > 0 &&
     notice(
       "warn",
-      warnings.map((text, i) => h("p", {}, withCode(text), " ", link(sections[i]))),
+      warnings.map((text) => h("p", {}, withCode(text))),
     )
   );
 }

@@ -74,7 +74,7 @@ def test_a_limit_slows_a_backup_and_status_shows_it(homes: Homes, zone: str, dir
     assert shown[direction]["limitBytesPerSec"] == LIMIT
     assert LIMIT / 10 < shown[direction]["bytesPerSec"] < LIMIT * 1.5
     assert [(entry["name"], entry["isGateway"]) for entry in shown["machines"]] == [(zone, False)]
-    assert "  4 Mbit/s" in paris.run("status").stdout
+    assert "  4 Mbit/s" in paris.run("status", "--details").stdout
     assert s3.get_object(Bucket=zone, Key="backup")["Body"].read() == body
     wait_for(lambda: site(paris, zone)["catchUp"] == {"blocks": 0, "secs": 0, "isSyncing": False})
 
@@ -113,7 +113,7 @@ def test_an_invalid_file_keeps_the_limits_and_is_reported(homes: Homes, browser:
     wait_for(lambda: scrape(metrics)["hayloft_bandwidth_file_valid"] == 0)
 
     assert site(paris, "lyon")["upload"]["limitBytesPerSec"] == LIMIT
-    assert "The bandwidth file of lyon is not valid" in paris.run("status").stdout
+    assert "The bandwidth file of lyon is not valid" in paris.run("status", "--details").stdout
     reason = "bandwidth.toml:1: `8M` could mean bits or bytes"
     for result in (bandwidth(lyon), hayloft("storage", "--config", lyon.config("storage"), "--check")):
         assert result.returncode == 1 and reason in result.stderr, result.stderr

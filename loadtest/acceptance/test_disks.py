@@ -283,7 +283,7 @@ def test_a_lost_disk_counts_neither_as_a_copy_nor_for_its_points(
     paris.start()
     wait_for(lambda: "Blocks left to fetch" in paris.run("status").stdout)
     assert paris.run("health", "--strict").returncode != 0
-    wait_for(lambda: "still being fetched" in paris.run("verify").stdout)
+    wait_for(lambda: "INCOMPLETE: some rows or blocks" in paris.run("verify").stdout)
 
 
 def test_a_server_returns_from_its_disks(new_server: NewServer, tmp_path: pathlib.Path) -> None:  # noqa: F811

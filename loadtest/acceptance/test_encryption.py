@@ -67,7 +67,7 @@ def test_a_node_stores_plaintext_only_without_encryption(is_encrypted: bool, new
     marked.write(gateways)
     marked.attach_origin(paris, origin)
     marked.check(gateways)
-    status, again = text(paris.run("status")), text(hayloft("init", "--prefix", paris.dir))
+    status, again = text(paris.run("status", "--details")), text(hayloft("init", "--prefix", paris.dir))
     paris.stop()
     assert marked.found_on(paris) == (set() if is_encrypted else set(marked.markers))
     assert outcome["encryption"] == ("on" if is_encrypted else "off")

@@ -91,7 +91,7 @@ def test_the_offer_is_a_limit_that_the_owner_sees_and_the_host_changes(homes: Ho
     assert "of 100.0 MB offered" in on(lyon, "capacity", "100M").stdout
     wait_for(lambda: local(lyon)["space"]["usedBytes"] > 24 * MB, 120)
     wait_for(lambda: paris.run("health", "--strict").returncode == 0, 120)
-    assert "host offers 100.0 MB" in paris.run("status").stdout
+    assert "host offers 100.0 MB" in paris.run("status", "--details").stdout
 
     assert local(nantes)["space"]["limitBytes"] is None
     assert "The node is full" in on(nantes, "capacity", "10M").stdout

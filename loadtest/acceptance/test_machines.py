@@ -262,7 +262,7 @@ def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMach
         return [warning for warning in paris.ctl("status")["health"].get("warnings", []) if "capacity" not in warning]
 
     wait_for(lambda: any("only bridge" in warning for warning in warnings()))
-    status = text(paris.run("status"))
+    status = text(paris.run("status", "--details"))
     assert re.search(r"lyon +.*nice.* +through paris", status) and re.search(r"nice +paris +reversed", status), status
     assert "0 more can fail" in status and "Problems" not in status
     ids = {node["machine"]: node["id"] for node in paris.ctl("status")["nodes"]}
@@ -272,7 +272,7 @@ def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMach
 
     vps = add(paris, new("vps"), "--bridge")
     wait_for(lambda: ["only gateway" in warning for warning in warnings()] == [True])
-    assert re.search(r"vps +\S+ +bridge only +up", text(paris.run("status")))
+    assert re.search(r"vps +\S+ +bridge only +up", text(paris.run("status", "--details")))
     refused(paris.run("layout", "assign", "vps", "-z", "cloud", "-c", "1G"), "bridge only")
     assert paris.ctl("invite", "next")["registrar"]["name"] == "paris"
     assert paris.ctl("invite", "next", "--address", vps.address)["registrar"]["name"] == "vps"

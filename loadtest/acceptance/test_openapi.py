@@ -281,6 +281,7 @@ def manage_machines(api: Api, directory: pathlib.Path) -> None:
         api("ImportRoster", {"roster": api("GetRoster")["roster"]})
         api("GetClusterStatus")
         api("GetClusterTopology")
+        api("AcceptWarnings", {"ids": []})
         api("RemoveMachine", {"name": "lyon"})
         api("CreateKey", {"name": "reviewed"})
         paris.ctl("review", "pause-clients", "--yes", "--recovery-key-file", paris.recovery_key)

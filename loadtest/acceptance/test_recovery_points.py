@@ -212,7 +212,7 @@ def test_a_full_disk_keeps_its_points_until_a_signed_release(paris: Machine) -> 
 
 def test_retained_space_is_shown_until_its_point_expires(paris: Machine, browser: Browser) -> None:
     delete_after_a_point(paris, 2)
-    assert re.search(r"paris +1 .* ago .* 2\.1 MB", paris.run("status").stdout)
+    assert re.search(r"paris +1 .* ago .* 2\.1 MB", paris.run("status", "--details").stdout)
     with signed_in(paris, browser, paris.admin_token.strip()) as context:
         page = opened(paris, context, "")
         expect(page.get_by_role("table", name="Recovery points")).to_contain_text(re.compile(r"paris.*ago.*2\.1 MB"))
@@ -230,7 +230,7 @@ def test_retained_space_is_shown_until_its_point_expires(paris: Machine, browser
 
 def test_one_command_turns_points_on(home: Cluster, operator: BrowserContext) -> None:
     wait_for(lambda: home.ctl("health", "--strict", check=False).returncode == 0)
-    assert "hayloft recovery-points enable" in hayloft("--cluster", home.file, "status").stdout
+    assert "hayloft recovery-points enable" in hayloft("--cluster", home.file, "status", "--details").stdout
     page = opened(home, operator, "")
     expect(page.get_by_text("sudo hayloft recovery-points enable")).to_be_visible()
     check_page(page, "recovery-points-off")

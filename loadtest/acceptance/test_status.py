@@ -238,7 +238,7 @@ def test_a_replaced_node_can_be_forgotten_and_may_return(site: Site) -> None:
     new = site.id("new")
 
     def listed(gateway: str) -> bool:
-        return old[:16] in site.text("status", gateway=gateway)
+        return old[:16] in site.text("status", "--details", gateway=gateway)
 
     assert "it is up" in site.run("node", "forget", new).stderr
     site.stop("nice")

@@ -152,8 +152,7 @@ pub async fn start_wrapped(
     meta::format::claim(&*engine, &identity)?;
     apply_state_loss_bugs(&*engine, parts.planted)?;
 
-    recovery::prepare(&*engine, &parts.disks, &identity, parts.planted)?;
-    let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
+    let blocks = open_disks(&parts, identity).await?;
     let recording = RecordingEngine::new(engine);
     let engine: Arc<dyn Engine> = recording.clone();
 
@@ -249,6 +248,25 @@ pub async fn start_wrapped(
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
+}
+
+/// Opens the data disks, after comparing the database with their metadata mirrors. Either side may have been rolled back.
+async fn open_disks(parts: &Parts, identity: meta::Identity) -> anyhow::Result<blocks::BlockStore> {
+    let Parts { engine, disks, .. } = parts;
+    recovery::prepare(&**engine, disks, &identity, parts.planted)?;
+    // The roster file was probably rolled back with the database, and may lack the key generation of the restored rows.
+    if snapshot::untrusted_reason(&**engine)?.is_some()
+        && let Some(saved) = recovery::mirrored_roster(disks, &identity)
+        && let Err(error) = parts.trust.learn(&SavedRoster::decode(&saved)?.roster.encode())
+    {
+        tracing::warn!(%error, "cannot use the roster of the metadata mirror");
+    }
+    let has_outdated_disk = recovery::has_outdated_disk(&**engine, disks, &identity)?;
+    let store = data_disks::open(engine, disks.clone(), identity, parts.blocks.clone(), &parts.env).await?;
+    if has_outdated_disk {
+        store.record_file_loss();
+    }
+    Ok(store)
 }
 
 fn empty_layout(replication_factor: usize) -> ActiveLayout {

@@ -388,14 +388,18 @@ fn load<T: Format>(engine: &dyn View, key: &[u8]) -> Result<Option<T>, MetaError
     codec::decode(&bytes).map(Some).map_err(|e| MetaError::corrupt("the node's layout record", e))
 }
 
+/// The incarnation of the last start; 0 before the first.
+pub(crate) fn stored_incarnation(view: &dyn View) -> Result<u64, MetaError> {
+    Ok(view
+        .get(Space::Node, INCARNATION_KEY)?
+        .and_then(|bytes| bytes[..].try_into().ok())
+        .map_or(0, u64::from_le_bytes))
+}
+
 /// Returns a number that increases at every start, regardless of the clock. Its low bits are `nonce`, so that two clones of a node get different
 /// numbers. It is durable before it is returned. Blocks its thread.
 pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaError> {
-    let last = engine
-        .get(Space::Node, INCARNATION_KEY)?
-        .and_then(|bytes| bytes[..].try_into().ok())
-        .map_or(0, u64::from_le_bytes);
-    let next = (last | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
+    let next = (stored_incarnation(engine)? | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
     engine.commit(Batch::of_put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec()), true)?;
     Ok(next)
 }

@@ -161,6 +161,10 @@ pub enum PlantedBug {
     DeletionsNeedSpace,
     /// A full node writes a fragment although a recovery point retains the whole copy.
     TrimIgnoresPoints,
+    /// A node serves a database that is older than its metadata mirror.
+    OlderDatabaseTrusted,
+    /// A node reports that it is a current copy, whatever it has missed.
+    LagIgnored,
 }
 
 /// Released names of the simulator's bugs.

@@ -417,6 +417,8 @@ impl DiskMetrics {
 pub struct ClusterMetrics {
     /// 1 if every copy is serving and there is no problem.
     pub healthy: IntGauge,
+    /// 1 if `hayloft health --strict` would fail.
+    pub needs_attention: IntGauge,
     /// 1 if every partition has a quorum.
     pub available: IntGauge,
     pub connected_nodes: IntGauge,
@@ -459,6 +461,7 @@ impl ClusterMetrics {
         );
         Ok(Self {
             healthy: m.int_gauge("cluster_healthy", "1 if every copy is serving and there is no problem")?,
+            needs_attention: m.int_gauge("hayloft_cluster_needs_attention", "1 if `hayloft health --strict` would fail")?,
             available: m.int_gauge("cluster_available", "1 if every partition has a quorum")?,
             connected_nodes: m.int_gauge("cluster_connected_nodes", "Nodes connected to this gateway")?,
             known_nodes: m.int_gauge("cluster_known_nodes", "Nodes known to this gateway")?,

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Set up", &["server", "init", "invite", "join", "add-peer", "plan", "dev"]),
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
-    ("Monitor", &["status", "health", "events", "worker", "drill"]),
+    ("Monitor", &["status", "health", "accept", "events", "worker", "drill"]),
     ("Change the cluster", &["machines", "remove", "layout", "node"]),
     ("Host a node", &["capacity", "bandwidth", "leave"]),
     ("Repair and recover", &["verify", "repair", "block", "meta", "recovery-points", "extract", "recover"]),

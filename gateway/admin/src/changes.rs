@@ -406,6 +406,10 @@ impl Admin {
                 ];
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
+            E::AcceptWarnings => {
+                let verb = if body["undo"] == true { "withdrew the acceptance of" } else { "accepted" };
+                format!("{verb} warnings{}", details([text(&body["ids"])]))
+            }
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
             E::ImportRoster => format!("applied a signed change{}", roster_changes()),
             E::CreateInvitation => {

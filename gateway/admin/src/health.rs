@@ -3,10 +3,13 @@
 //!
 //! [`Monitor`] gathers [`Facts`] from the storage nodes; [`assess`] is a pure function of them.
 
+mod acceptance;
 #[cfg(test)]
 mod advice_tests;
 mod capacity;
 mod encryption;
+#[cfg(test)]
+mod evidence_tests;
 mod facts;
 mod feeds;
 mod gauges;
@@ -34,8 +37,10 @@ mod spool_trend;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 mod warnings;
 
+pub use acceptance::Accepted;
 pub use facts::{EncryptionFacts, Facts, NodeFacts, Split};
 pub use gauges::set_gauges;
 pub use model::assess;
@@ -44,18 +49,14 @@ pub(super) use {
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::{is_catching_up, is_plain_name, is_writable},
-    feeds::{feed_problems, unresolved_failures},
-    hosts::has_leave_request,
+    feeds::unresolved_failures,
     links::zone_links,
     next_steps::next_steps,
     problems::Problem,
-    recovery::has_recovery_warning,
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     routes::{bridged_routes, has_open_port},
-    space::has_forecast,
-    spool::{nearly_full_spool, suggest_witness},
+    spool::suggest_witness,
     survey::{all_feeds, bucket_feed},
-    warnings::alerting_warnings,
-    warnings::layout_warnings,
+    warnings::{layout_warnings, warnings},
 };

@@ -5,6 +5,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
+mod accept;
 mod access;
 mod alerts;
 mod announce;
@@ -351,6 +352,7 @@ impl Admin {
             Endpoint::GetClusterTopology => json(&self.cluster_topology().await),
             Endpoint::GetClusterTraffic => json(&self.cluster_traffic().await),
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
+            Endpoint::AcceptWarnings => json(&self.accept_warnings(call.json()?).await?),
             Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
             Endpoint::GetRoster => json(&self.roster_info().await),
             Endpoint::ImportRoster => json(&self.import_roster(&call.caller, call.json()?).await?),

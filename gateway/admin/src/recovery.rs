@@ -89,7 +89,8 @@ fn describe_rpc_error(error: RpcError) -> String {
 fn status_to_api(status: &RecoveryStatus, now_ms: u64) -> NodeRecoveryPoints {
     let to_api = |point: &RecoveryPoint| {
         let aged_ms = point.aged_ms.filter(|_| !status.is_frozen);
-        point_to_api(point, aged_ms.map(|aged| status.retention_ms.saturating_sub(aged) / 1000))
+        let info = point_to_api(point, aged_ms.map(|aged| status.retention_ms.saturating_sub(aged) / 1000));
+        RecoveryPointInfo { is_damaged: status.damaged_points.contains(&point.id), ..info }
     };
     NodeRecoveryPoints {
         summary: status.summary(now_ms),
@@ -106,5 +107,6 @@ fn point_to_api(point: &RecoveryPoint, expires_in_secs: Option<u64>) -> Recovery
         is_daily: point.is_daily,
         expires_in_secs,
         retained_bytes: point.retained_bytes,
+        is_damaged: false,
     }
 }

@@ -43,7 +43,9 @@ impl Admin {
                 Err(_) => return,
             },
         };
-        let problems = self.monitor.last_health().problems;
+        let health = self.monitor.last_health();
+        let warnings = health.alerting_warnings().map(|warning| &warning.what);
+        let problems: Vec<String> = health.problems.iter().chain(warnings).cloned().collect();
         for (kind, description) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
             self.gateway.events.record_observation(kind, description);
         }

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { count, duration, size } from "../format.js";
-import { helpLink, verdictOf } from "../health.js";
+import { helpLink, openWarnings, verdictOf } from "../health.js";
 import { icon } from "../icons.js";
 import { card, manualLink, meter, withCode } from "../ui.js";
 
@@ -11,11 +11,13 @@ import { card, manualLink, meter, withCode } from "../ui.js";
  * @param {Api.ClusterHealth} health
  * @returns {{tone: import("../ui.js").Tone, title: string} | undefined}
  */
-function reservation({ status, capacity, warnings = [], redundancy }) {
-  if (status !== "healthy") return undefined;
+function reservation(health) {
+  const { needsAttention, capacity, verdicts } = health;
+  const warnings = openWarnings(health);
+  if (needsAttention) return undefined;
   if (capacity?.freeBytes === 0) return { tone: "warn", title: "Healthy, but out of space" };
   if (warnings.length) return { tone: "warn", title: `Healthy, with ${count(warnings.length, "warning")}` };
-  return redundancy?.zoneFailuresTolerated === 0 ? { tone: "info", title: "Healthy, with no spare zone" } : undefined;
+  return verdicts?.zoneLossesSurvived === 0 ? { tone: "info", title: "Healthy, with no spare zone" } : undefined;
 }
 
 /** @param {Api.ClusterHealth} health */
@@ -25,7 +27,13 @@ export function verdict(health) {
     "section",
     { class: `verdict ${tone}` },
     icon(tone),
-    h("div", { class: "grow" }, h("h2", {}, title), h("p", {}, withCode(health.summary ?? ""))),
+    h(
+      "div",
+      { class: "grow" },
+      h("h2", {}, title),
+      health.verdicts && h("p", {}, h("strong", {}, `${health.verdicts.data} ${health.verdicts.service}`)),
+      h("p", {}, withCode(health.summary ?? "")),
+    ),
     needsLayout && h("a", { class: "button main", href: "#/layout" }, "Create the layout"),
   );
 }

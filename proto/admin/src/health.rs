@@ -1,4 +1,4 @@
-//! JSON of GetClusterHealth and ForgetClusterNode.
+//! JSON of GetClusterHealth, AcceptWarnings and ForgetClusterNode.
 
 use super::{BucketFeed, EncryptionStatus, RecoverySummary, SpaceAccount, SpaceForecast};
 use hayloft_common::id::NodeId;
@@ -78,6 +78,79 @@ pub struct ClusterHealth {
     /// *Extension*: the section of the manual for each warning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warning_manual: Vec<String>,
+    /// *Extension*: the parts and the level of each warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warning_details: Vec<WarningDetail>,
+    /// *Extension*: `status` is not `healthy`, or a warning of the level `attention` is not accepted. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_attention: bool,
+    /// *Extension*; absent before the first layout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdicts: Option<Verdicts>,
+}
+
+impl ClusterHealth {
+    /// The warnings that cause events and alerts, as problems do.
+    pub fn alerting_warnings(&self) -> impl Iterator<Item = &WarningDetail> {
+        self.warning_details
+            .iter()
+            .filter(|warning| warning.level != WarningLevel::Risk && !warning.is_accepted)
+    }
+}
+
+/// What the cluster survives in its present state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Verdicts {
+    /// Which permanent losses the data survives, in one sentence.
+    pub data: String,
+    /// Which outages the service survives, in one sentence.
+    pub service: String,
+    /// How many more arbitrary zones can be destroyed without losing data, apart from the latest writes.
+    pub zone_losses_survived: usize,
+}
+
+/// How urgent a warning is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum WarningLevel {
+    /// It sets `needsAttention`, and causes an event and an alert.
+    Attention,
+    /// A forecast or an announcement. It causes an event and an alert.
+    Notice,
+    /// A standing risk, which may be intended.
+    Risk,
+}
+
+/// A warning of GetClusterHealth.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WarningDetail {
+    pub level: WarningLevel,
+    /// One sentence.
+    pub what: String,
+    pub advice: String,
+    /// The section of the manual.
+    pub manual: String,
+    /// The ID for AcceptWarnings; `null` if the warning cannot be accepted.
+    pub id: Option<String>,
+    pub is_accepted: bool,
+}
+
+impl WarningDetail {
+    pub fn text(&self) -> String {
+        format!("{} {}", self.what, self.advice).trim_end().to_owned()
+    }
+}
+
+/// Request of AcceptWarnings (*extension*).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AcceptWarnings {
+    pub ids: Vec<String>,
+    /// Withdraw the acceptance.
+    #[serde(default)]
+    pub undo: bool,
 }
 
 /// Blocks that are not fully replicated on every node. Bytes are those on the disks of the nodes that answer.

@@ -92,6 +92,7 @@ endpoints! {
     RemoveMachine POST,
     GetReview GET,
     ConfirmReview POST,
+    AcceptWarnings POST,
     GetEncryption GET,
     GetClusterLayout GET,
     GetClusterLayoutHistory GET,

@@ -259,6 +259,9 @@ pub struct RecoveryPointInfo {
     pub expires_in_secs: Option<u64>,
     /// Blocks that neither the current data nor a later point needs. Earlier points may need them too.
     pub retained_bytes: u64,
+    /// Some of its metadata or blocks cannot be read.
+    #[serde(default)]
+    pub is_damaged: bool,
 }
 
 /// Request of ReleaseRecoveryPoints (*extension*).

@@ -196,7 +196,7 @@ impl BlockStore {
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
         if count::count_usage(&volumes, index).has_lost_segments {
-            self.0.file_losses.fetch_add(1, Ordering::Relaxed);
+            self.record_file_loss();
         }
         self.0.counted.store(true, Ordering::Release);
         for volume in volumes.values() {

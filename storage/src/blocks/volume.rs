@@ -533,7 +533,10 @@ impl Volume {
                 // Deleting a block leaves a hole, and so does appending to a segment that another program has truncated. Open the segment by
                 // path, because a cached handle would hide that the file was deleted.
                 match self.disk.open(&segment_path(segment), Access::Read) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        self.segments.lock().pop(&segment);
+                        Ok(false)
+                    }
                     file => file.and_then(|file| {
                         Ok(end <= file.len()? && !file.is_hole(end.midpoint(offset.into())))
                     }),

@@ -32,6 +32,10 @@ impl ReturnedDisk {
         self.0.id
     }
 
+    pub(crate) fn directory(&self) -> &Arc<dyn crate::disk::Disk> {
+        &self.0.disk
+    }
+
     /// Reads the disk's redo records, starting at `from`. Blocks its thread.
     pub fn redo_records_from(&self, from: &Location) -> io::Result<Vec<StoredRedo>> {
         RedoRecords::new(&self.0, from.place)?.collect()
@@ -99,6 +103,11 @@ impl BlockStore {
         self.0.file_losses.load(Ordering::Relaxed)
     }
 
+    /// Records that files are or may be missing, which starts a block scan.
+    pub(crate) fn record_file_loss(&self) {
+        self.0.file_losses.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Whether any disk is missing, so that [`BlockStore::reopen_missing_disks`] should be called.
     pub fn has_missing_disk(&self) -> bool {
         let disks = self.0.disks.read();
@@ -151,7 +160,7 @@ impl BlockStore {
         }
         // This starts a block scan, so the disks must be online first.
         if has_lost_files {
-            self.0.file_losses.fetch_add(1, Ordering::Relaxed);
+            self.record_file_loss();
         }
         changed
     }

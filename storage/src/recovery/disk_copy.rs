@@ -105,6 +105,8 @@ pub(super) struct DiskCopy {
     failed_merge: Mutex<Option<FailedMerge>>,
     /// The working space that the running merge has used.
     merged_bytes: AtomicU64,
+    /// The IDs of the runs that could not be read completely.
+    damaged_runs: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Clone, Copy)]
@@ -132,6 +134,7 @@ impl DiskCopy {
             writing: Mutex::default(),
             failed_merge: Mutex::default(),
             merged_bytes: 0.into(),
+            damaged_runs: Mutex::default(),
         };
         copy.reserve_working_space();
         Ok(copy)
@@ -182,7 +185,9 @@ impl DiskCopy {
             // Delete released recovery points first, because the new state may need their space.
             self.save(catalog.clone(), *merging)?;
         }
-        let (runs, backlog) = match newest.filter(|(_, runs)| runs.iter().all(exists)) {
+        let missing = catalog.run_sizes().into_keys().filter(|id| !files.contains(id));
+        self.damaged_runs.lock().extend(missing);
+        let (runs, backlog) = match newest.filter(|(id, _)| self.is_damaged(*id) == Some(false)) {
             Some((_, runs)) => (runs, backlog),
             None => (Vec::new(), &Backlog::Rewrite),
         };
@@ -228,6 +233,7 @@ impl DiskCopy {
         };
         if let Err(RecoveryError::Damaged(damage)) = &written {
             tracing::error!(%damage, "the metadata mirror is damaged; writing it again");
+            self.check_points();
             runs.clear();
             written = self.write_differences(update, &runs, scans.second, poll);
         }
@@ -299,6 +305,28 @@ impl DiskCopy {
             }
         }
         writer.finish()
+    }
+
+    /// Reads every run of the points, and records those that are damaged.
+    pub(super) fn check_points(&self) {
+        let (catalog, mut checked) = (self.catalog(), BTreeSet::new());
+        let runs = catalog.states.iter().filter(|state| state.is_point).flat_map(|state| &state.runs);
+        for run in runs.filter(|run| checked.insert(run.id)) {
+            let mut entries = self.read(&[*run]);
+            // A run that a merge has removed meanwhile is not damaged, nor is one whose disk has gone offline.
+            if let Some(damage) = std::iter::from_fn(|| entries.next().transpose()).find_map(Result::err)
+                && matches!(Catalog::load(&*self.disk), Ok(Some(now)) if now.run_sizes().contains_key(&run.id))
+            {
+                tracing::error!(%damage, "a file of the recovery points is damaged");
+                self.damaged_runs.lock().insert(run.id);
+            }
+        }
+    }
+
+    /// Whether this disk's copy of a state is known to be damaged; `None` if it has none. Does no I/O.
+    pub(super) fn is_damaged(&self, state: u64) -> Option<bool> {
+        let damaged = self.damaged_runs.lock();
+        Some(self.catalog().state(state)?.runs.iter().any(|run| damaged.contains(&run.id)))
     }
 
     fn read(&self, runs: &[RunInfo]) -> Merged {

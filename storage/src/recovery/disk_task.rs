@@ -192,6 +192,13 @@ impl DiskTask {
         true
     }
 
+    /// Starts to look for damage in the files of the points.
+    pub(super) fn start_check(&self) {
+        if let Some(copy) = self.copy() {
+            self.env.tasks.run_blocking(Box::new(move || copy.check_points()));
+        }
+    }
+
     /// Starts merging if the disk is short of space, and that may free some. Does no I/O otherwise.
     pub(super) fn reclaim(self: &Arc<Self>) {
         let (usable, (_, available)) = (self.store.allowance(self.id), self.store.file_system(self.id));

@@ -3,11 +3,14 @@
 //! It decides when to write a snapshot of the metadata (a *state*), which states to keep as recovery *points*, and when points expire. *Daily*
 //! points are taken on a schedule, and *extra* points on request. A point begins to *age* towards its expiry once a later daily point is stored.
 
+mod reports;
+
 use super::catalog::{Catalog, State};
 use super::changes::RecordingEngine;
 use super::disk_copy::{Backlog, Update};
 use super::disk_task::DiskTask;
 use super::error::RecoveryError;
+use super::incidents::Incidents;
 use super::points::Points;
 use super::schedule::{Point, Schedule};
 use crate::blocks::DiskId;
@@ -46,6 +49,7 @@ struct Inner {
     schedule: Schedule,
     /// Saved with each state, so that it never wakes a disk by itself.
     history: History,
+    incidents: Incidents,
     disks: BTreeMap<DiskId, Arc<DiskTask>>,
     /// When uptime was last added to the recovery points' ages.
     counted_ms: u64,
@@ -53,6 +57,8 @@ struct Inner {
     changed_at: Option<Duration>,
     /// When the oldest change that no disk has stored was noticed, and the sequence number of the first state that includes it.
     unwritten: Option<(Duration, u64)>,
+    /// No state was taken since the start. The first is due at once, so that any copy of the stopped node's database is older than the mirror.
+    is_first_state: bool,
     /// A daily point that failed is not tried again before this.
     retry_daily_at: Duration,
     /// The digest of the roster (the cluster's member list) that was saved with the last state.
@@ -85,6 +91,7 @@ impl Inner {
         last.is_none_or(|point| {
             !point.is_daily
                 || point.is_aging()
+                || self.incidents.damaged_points.contains(&point.id)
                 || writable.any(|copy| copy.catalog().has_changed_since(point.id))
         })
     }
@@ -125,10 +132,12 @@ impl Mirror {
         let inner = Inner {
             schedule,
             history: History::load(&*engine)?,
+            incidents: Incidents::load(&*engine)?,
             disks: BTreeMap::new(),
             counted_ms: env.now().as_millis() as u64,
             changed_at: None,
             unwritten: None,
+            is_first_state: true,
             retry_daily_at: Duration::ZERO,
             roster: None,
         };
@@ -221,9 +230,12 @@ impl Mirror {
         self.write(&operation, StateKind::Newest).await.map(drop)
     }
 
-    /// Requests a comparison of every disk's mirror with the database.
+    /// Requests a comparison of every disk's mirror with the database, and starts to read the files of all points.
     pub fn request_verification(&self) {
-        self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Compare));
+        for disk in self.inner.lock().disks.values() {
+            disk.request(Backlog::Compare);
+            disk.start_check();
+        }
     }
 
     /// Rewrites the mirror from scratch, so that overwritten rows remain only in existing points.
@@ -252,6 +264,7 @@ impl Mirror {
             mirror_bytes: inner.catalogs().flat_map(|catalog| catalog.run_sizes().into_values()).sum(),
             mirror_lag_ms: behind_since.map_or(0, |since| env.now().saturating_sub(since).as_millis() as u64),
             errors: inner.errors(),
+            damaged_points: inner.incidents.damaged_points.iter().copied().collect(),
         }
     }
 
@@ -336,6 +349,7 @@ impl Mirror {
         }
         self.refresh_disks(&mut inner);
         self.reconcile_catalogs(&mut inner);
+        self.update_incidents(&mut inner);
     }
 
     /// Starts a task for each new disk, and imports the points that were found on it.
@@ -407,7 +421,8 @@ impl Mirror {
             return Some(StateKind::DailyPoint);
         }
         let is_delay_over = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
-        (has_expired || is_delay_over || self.engine.is_filled()).then_some(StateKind::Newest)
+        (inner.is_first_state || has_expired || is_delay_over || self.engine.is_filled())
+            .then_some(StateKind::Newest)
     }
 
     fn write_delay(&self) -> Duration {
@@ -473,8 +488,10 @@ impl Mirror {
         let sizes =
             store.is_counted().then(|| Sizes { blocks: store.live_bytes(), database: database_bytes });
         let mut inner = self.inner.lock();
+        inner.is_first_state = false;
         inner.history.record(env.wall_millis(), sizes, &status);
-        inner.schedule.sequence += 1;
+        // Without its disks, a rolled-back database must not overtake their mirror, which is the evidence of the rollback.
+        inner.schedule.sequence += u64::from(!inner.disks.is_empty());
         let mut state = State {
             id,
             node: self.node.id,
@@ -492,6 +509,7 @@ impl Mirror {
         inner.unwritten.get_or_insert((changed_at, state.sequence));
         let (mut record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
         record.extend(inner.history.to_batch());
+        record.extend(inner.incidents.to_batch());
         drop(inner);
         let (snapshot, changes) = self.engine.take_changes(record)?;
         // Read the roster after the snapshot, so that it names the key generation of every row in the snapshot.

@@ -4,13 +4,14 @@
 //! state tracks the live database. A recovery point is an earlier state that is kept, and shares its runs with the later ones.
 //!
 //! `changes` records what is committed, `mirror` decides when a state is written, and `disk_copy` writes it to one disk. `schedule` has the
-//! rules for points. `view` reads a state, for `restore`, for extraction, and to decide which released blocks a point needs.
+//! rules for points, and `incidents` what an operator must be told. `view` reads a state, for `restore`, for extraction, and to decide which released blocks a point needs.
 
 mod catalog;
 mod changes;
 mod disk_copy;
 mod disk_task;
 mod error;
+mod incidents;
 mod mirror;
 mod points;
 mod restore;
@@ -26,5 +27,6 @@ pub use error::{Damage, RecoveryError};
 pub use mirror::Mirror;
 pub use points::Points;
 pub use restore::prepare;
+pub(crate) use restore::{has_newer_mirror, has_outdated_disk, mirrored_roster};
 pub use schedule::{KEY, list_stopped, release_stopped, sequence};
 pub use view::{OnDamage, StateView};

@@ -29,23 +29,29 @@ impl Points {
 
     /// The sequence number of the newest point that needs `copy`. An unreadable point is assumed to need every copy. Blocks its thread.
     pub fn newest_requiring(&mut self, copy: &RetainedCopy) -> Option<u64> {
-        for (index, (sequence, copies)) in self.copies.iter().enumerate() {
+        self.requiring(copy).next()
+    }
+
+    /// As [`Points::newest_requiring`], for all points.
+    pub(super) fn requiring(&mut self, copy: &RetainedCopy) -> impl Iterator<Item = u64> {
+        let Self { copies, views, runs } = self;
+        copies.iter().enumerate().filter_map(move |(index, (sequence, copies))| {
             match copy.point {
                 Some(known) if known == *sequence => return copy.point,
                 // Later points rely on another copy of the block, such as the fragment that replaced this one.
-                Some(known) if known < *sequence => continue,
+                Some(known) if known < *sequence => return None,
                 _ => {}
             }
-            let view = self
-                .views
-                .entry(index)
-                .or_insert_with(|| StateView::open_with(&mut self.runs, copies, OnDamage::Fail));
+            let view =
+                views.entry(index).or_insert_with(|| StateView::open_with(runs, copies, OnDamage::Fail));
             match indexed_location(view, &copy.block) {
                 Ok(indexed)
-                    if !indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share())) => {}
-                _ => return Some(*sequence),
+                    if !indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share())) =>
+                {
+                    None
+                }
+                _ => Some(*sequence),
             }
-        }
-        None
+        })
     }
 }

@@ -78,6 +78,11 @@ impl Schedule {
         self.points.iter().any(|point| point.id == id)
     }
 
+    /// Whether the state `id` is or was a point.
+    pub(super) fn has_listed(&self, id: u64) -> bool {
+        self.has_point(id) || self.released.contains(&id)
+    }
+
     pub(super) fn add(&mut self, state: &State, is_daily: bool) {
         self.points.push(Point {
             id: state.id,
@@ -99,10 +104,7 @@ impl Schedule {
     /// because it may be the only copy of that metadata.
     pub(super) fn import(&mut self, catalog: &Catalog) {
         for state in &catalog.states {
-            if (state.is_point || !self.continues(state))
-                && !self.has_point(state.id)
-                && !self.released.contains(&state.id)
-            {
+            if (state.is_point || !self.continues(state)) && !self.has_listed(state.id) {
                 self.add(state, false);
             }
         }

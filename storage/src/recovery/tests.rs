@@ -316,4 +316,5 @@ fn unknown_points_and_foreign_states_are_kept_unless_they_were_released() {
 fn the_stored_formats_are_stable() {
     crate::golden::check::<Catalog>();
     crate::golden::check::<Schedule>();
+    crate::golden::check::<super::incidents::Incidents>();
 }

@@ -6,17 +6,19 @@ use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
 use crate::space::{disk_free, disk_size, divide_shared_space};
-use crate::workers::repair::{backlog, block_scan};
+use crate::workers::repair::{backlog, block_scan, lag};
 use hayloft_common::layout::{Partition, StagedChanges};
 use hayloft_common::schema::TableId;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::membership::one_way::Direction as LinkDirection;
 use hayloft_proto_rpc::message::block::ShareStats;
+use hayloft_proto_rpc::message::evidence::Evidence;
 use hayloft_proto_rpc::message::membership::{
     AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
     NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout, ReadReport, ReadStatus,
     StageChanges,
 };
+use hayloft_proto_rpc::message::operate::WorkerInfo;
 use std::collections::BTreeSet;
 
 impl Service {
@@ -104,9 +106,15 @@ impl Service {
         // Check for lost blocks that are not yet in the resync queue before reading that queue. In the reverse order, a block that is queued between
         // the two reads would be missed by both.
         let measured = (self.background.clone(), disks.clone());
-        let (has_unqueued_losses, space) = self
+        let (has_unqueued_losses, is_current, space) = self
             .node
-            .blocking(move |node| Ok((block_scan::has_unqueued_losses(node)?, account::report(&measured))))
+            .blocking(move |node| {
+                Ok((
+                    block_scan::has_unqueued_losses(node)?,
+                    lag::is_current(&measured.0)?,
+                    account::report(&measured),
+                ))
+            })
             .await?;
         let status = self.node_status(disks).await?;
         let (control, rows) = (&self.node.control, &self.node.rows);
@@ -123,7 +131,10 @@ impl Service {
         });
         let has_metadata_space = !matches!(status.metadata, (0, 1..));
         let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);
+        let workers = WorkerInfo::list(&self.background.workers, self.node.env.now());
+        let failing_workers = WorkerInfo::failing(&workers).map(str::to_owned).collect();
         reply(&NodeReport {
+            evidence: Some(Evidence { is_current, failing_workers, ..self.background.recovery.incidents() }),
             hosting,
             space: Some(space),
             status,

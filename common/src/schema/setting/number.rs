@@ -68,6 +68,8 @@ numbers! {
     CLASS_CONVERSION = 10_040,
     /// The items that the operator has confirmed with `hayloft review` after a gateway was removed. It is stored under the bucket id zero.
     REVIEW = 10_050,
+    /// The health warnings that the operator has accepted. It is stored under the bucket id zero.
+    ACCEPTED_WARNINGS = 10_051,
 }
 
 /// Records of purges of lost objects. The hash of the object's key selects the number, and only the document's stamp is used.

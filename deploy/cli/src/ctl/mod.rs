@@ -2,6 +2,7 @@
 //!
 //! Each command returns a [`Report`]: the gateway's unmodified response, and a human-readable version.
 
+mod accept;
 mod apply;
 mod bucket;
 mod bucket_key;
@@ -54,7 +55,6 @@ use crate::local;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::config::{EnvVars, GatewayConfig, Secret, StorageConfig, read_secret_file};
-use hayloft_proto::admin::HealthStatus;
 use std::path::{Path, PathBuf};
 
 /// The admin API's address if none is configured.
@@ -213,19 +213,23 @@ fn default_token(url: &str, file: &Path) -> Result<Secret, String> {
 /// Commands that use a cluster's admin API.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Show the nodes of the cluster, their disks and roles, and the cluster's health
+    /// Show what the data and the service survive, and what needs attention
     #[command(
         after_help = "On a machine without a gateway, or with --config or --prefix, it shows this machine's storage node: its space, \
-        traffic, disks and connections."
+        traffic, disks and connections.",
+        mut_arg("details", |flag| flag.hide(false))
     )]
     Status(ConfigLocation),
-    /// Check one gateway or storage node. Fails if it cannot serve requests; with --strict, on any problem
+    /// Check one gateway or storage node. Fails if it cannot serve requests; with --strict, if anything needs attention
     #[command(
         after_help = "Without --strict, a degraded cluster that still serves every request is a success.\n\n\
         Examples:\n  hayloft health --strict || mail -s 'Hayloft has a problem' anna@example.org\n  \
         hayloft health --quiet    # a liveness check"
     )]
     Health(Health),
+    /// Accept a standing risk, or acknowledge an incident such as a mass deletion. Its warning is hidden until it changes
+    #[command(after_help = "Example:\n  hayloft accept 4f2a9c")]
+    Accept(accept::Accept),
     /// Show what happened in the last 30 days, and who changed what
     Events(events::EventOptions),
     /// Invite a machine: print the command with which it joins the cluster
@@ -339,7 +343,8 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         _ if client.is_storage_node && !matches!(command, Command::Health(_)) => {
             anyhow::bail!("this machine runs only a storage node: run this command on a gateway's machine")
         }
-        Command::Status(_) => status::run(client).await,
+        Command::Status(options) => status::run(client, options.details).await,
+        Command::Accept(options) => accept::run(client, options).await,
         Command::Health(options) => health(client, options).await,
         Command::Events(options) => events::run(client, options).await,
         Command::Invite(options) => machines::invite(client, options).await,
@@ -372,7 +377,7 @@ pub struct Health {
     /// Print nothing; report only through the exit code
     #[arg(short, long)]
     quiet: bool,
-    /// Also fail while the cluster is degraded, such as with a node down or a failed disk; needs a gateway and a token
+    /// Also fail while anything needs attention, such as a node that is down or a mass deletion; needs a gateway and a token
     #[arg(long)]
     strict: bool,
 }
@@ -394,14 +399,16 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
         "problems": details.as_ref().map(|health| &health.problems), "health": details,
     });
     let problems = details.as_ref().map(status::problems).unwrap_or_default();
-    let should_fail = !healthy
-        || options.strict && details.as_ref().is_some_and(|health| health.status != HealthStatus::Healthy);
+    let should_fail = !healthy || options.strict && details.as_ref().is_some_and(status::needs_attention);
     if options.quiet {
         return Ok(Report { json, text: String::new(), refusal: should_fail.then(String::new) });
     }
     let verdict = details.as_ref().map(status::verdict).or_else(|| healthy.then(|| body.clone()));
     let text = verdict.map(|verdict| format!("{}\n", printable(&verdict))).unwrap_or_default() + &problems;
-    let refusal = should_fail.then(|| format!("{} answers {status}: {}", client.url(), printable(&body)));
+    let refusal = should_fail.then(|| match &details {
+        Some(_) if healthy => "the cluster needs attention".to_owned(),
+        _ => format!("{} answers {status}: {}", client.url(), printable(&body)),
+    });
     Ok(Report { json, text, refusal })
 }
 

@@ -145,7 +145,7 @@ fn points_table(names: &NodeNames, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>)
             table.row([
                 names.label(*id),
                 point.taken.clone(),
-                kind.to_owned(),
+                if point.is_damaged { format!("{kind}, DAMAGED") } else { kind.to_owned() },
                 human_size(point.retained_bytes),
                 expires,
             ]);

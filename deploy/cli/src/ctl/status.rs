@@ -16,6 +16,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+/// The length of a healthy status.
+const BRIEF_LINES: usize = 15;
+/// The fields that a healthy status leaves out.
+const DETAIL_FIELDS: [&str; 6] =
+    ["Copies", "Storage nodes", "Partitions", "Unfinished uploads", "Encryption", "Layout version"];
+
 /// Where this machine's configuration is, for commands that act on its daemons.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ConfigLocation {
@@ -26,14 +32,18 @@ pub struct ConfigLocation {
     /// The directory that was given to `hayloft init` or `hayloft join` as --prefix
     #[arg(long, value_name = "DIR")]
     pub(crate) prefix: Option<PathBuf>,
+    /// Show all tables and the accepted warnings, even if nothing needs attention
+    // Only `status` uses and lists it. It is here because the type of `Command::Status` is released.
+    #[arg(long, hide = true)]
+    pub(crate) details: bool,
 }
 
-pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
+pub(super) async fn run(client: &Client, details: bool) -> anyhow::Result<Report> {
     let mut json = client.get(Endpoint::GetClusterStatus, &[]).await?;
     let health = client.get(Endpoint::GetClusterHealth, &[]).await?;
     let (_, history) = get_history(client).await?;
     let status = read(Endpoint::GetClusterStatus, &json)?;
-    let text = show(&status, &read(Endpoint::GetClusterHealth, &health)?, &history);
+    let text = show(&status, &read(Endpoint::GetClusterHealth, &health)?, &history, details);
     if let Some(fields) = json.as_object_mut() {
         fields.insert("health".to_owned(), health);
     }
@@ -123,20 +133,48 @@ fn routes(status: &ClusterStatus) -> String {
     if table.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
-fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
+fn show(
+    status: &ClusterStatus,
+    health: &ClusterHealth,
+    history: &ClusterLayoutHistory,
+    details: bool,
+) -> String {
+    let is_brief = !details && !needs_attention(health) && status.next_steps.is_empty();
+    let mut summary = summary(status, health, history);
+    summary.retain(|(name, _)| !is_brief || !DETAIL_FIELDS.contains(name));
+    let (head, messages) = (fields(&summary), messages(status, health));
+    if !is_brief {
+        return format!("{head}\n{}{}{messages}", tables(status, health), accepted(health));
+    }
+    let end = "\n`hayloft status --details` shows nodes, disks, recovery points and accepted warnings.\n";
+    let with_nodes = format!("{head}\n{}{messages}{end}", nodes(status, health));
+    if with_nodes.lines().count() <= BRIEF_LINES { with_nodes } else { head + &messages + end }
+}
+
+fn tables(status: &ClusterStatus, health: &ClusterHealth) -> String {
     let accounts = status.nodes.iter().filter(|node| !node.bridge_only).filter_map(|node| {
         let account = health.nodes.iter().find(|reported| reported.id == node.id)?.space?;
         Some((node.name().map_or_else(|| node.id.short(), str::to_owned), account))
     });
-    let mut text = nodes(status, health)
+    nodes(status, health)
         + &disks(&status.nodes)
         + &space::accounts(accounts)
         + &recovery_points::status_section(status, health)
         + &routes(status)
         + &status_bandwidth::section(&status.bandwidth)
-        + &feed::status_section(&health.feeds);
-    text.push('\n');
-    let mut pairs = vec![("Health", verdict(health))];
+        + &feed::status_section(&health.feeds)
+}
+
+fn summary(
+    status: &ClusterStatus,
+    health: &ClusterHealth,
+    history: &ClusterLayoutHistory,
+) -> Vec<(&'static str, String)> {
+    let verdicts = health
+        .verdicts
+        .iter()
+        .flat_map(|verdicts| [("Data", verdicts.data.clone()), ("Service", verdicts.service.clone())]);
+    let mut pairs: Vec<_> = verdicts.chain([("Health", verdict(health))]).collect();
     if let Some(redundancy) = health.redundancy {
         let (serving, replication_factor) = (redundancy.copies, redundancy.replication_factor);
         let scope = match &health.shares {
@@ -168,7 +206,12 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
     pairs.extend(health.encryption.as_ref().map(|status| ("Encryption", encryption::one_line(status))));
     pairs.push(("Layout version", status.layout_version.to_string()));
     pairs.extend(one_line(history).map(|line| ("Layout change", line)));
-    text += &fields(&pairs);
+    pairs
+}
+
+/// The problems, the warnings and the next steps.
+fn messages(status: &ClusterStatus, health: &ClusterHealth) -> String {
+    let mut text = String::new();
     if !health.problems.is_empty() {
         text += "\nProblems:\n";
     }
@@ -244,6 +287,9 @@ fn spool(witness: &WitnessStatus) -> String {
 /// Formats the health status, followed by the gateway's summary.
 pub(super) fn verdict(health: &ClusterHealth) -> String {
     let label = match health.status {
+        HealthStatus::Healthy if health.needs_attention => {
+            return "NEEDS ATTENTION. All nodes are serving, but see the warnings.".to_owned();
+        }
         HealthStatus::Healthy => "healthy",
         HealthStatus::Degraded => "degraded",
         HealthStatus::Unavailable if health.partitions == 0 => "not set up",
@@ -262,7 +308,28 @@ pub(super) fn problems(health: &ClusterHealth) -> String {
             let _ = writeln!(text, "  {}", printable(advice));
         }
     }
-    text + &show_warnings(&health.warnings)
+    let open = health.warning_details.iter().filter(|warning| !warning.is_accepted).map(|warning| {
+        match &warning.id {
+            Some(id) => format!("{} To accept this: `hayloft accept {id}`.", warning.text()),
+            None => warning.text(),
+        }
+    });
+    // Gateways before 0.5 send only the texts.
+    let warnings = if health.warning_details.is_empty() { health.warnings.clone() } else { open.collect() };
+    text + &show_warnings(&warnings)
+}
+
+fn accepted(health: &ClusterHealth) -> String {
+    let mut table = Table::new(&["ID", "Accepted warning"]);
+    for warning in health.warning_details.iter().filter(|warning| warning.is_accepted) {
+        table.row([warning.id.clone().unwrap_or_default(), warning.what.clone()]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n{table}") }
+}
+
+/// Gateways before 0.5 send only the status.
+pub(super) fn needs_attention(health: &ClusterHealth) -> bool {
+    health.needs_attention || health.status != HealthStatus::Healthy
 }
 
 fn disks(nodes: &[Node]) -> String {
@@ -352,8 +419,9 @@ mod tests {
             &serde_json::from_value(status).unwrap(),
             &serde_json::from_value(health).unwrap(),
             &serde_json::from_value(history).unwrap(),
+            false,
         );
-        let lines: Vec<_> = text.lines().collect();
+        let lines: Vec<_> = text.lines().skip_while(|line| !line.starts_with("ID")).collect();
         assert_eq!(
             lines[1],
             "abababababababab  home1     10.0.0.1:3901  a         10.0 GB  5.0 GB (25%)  ssd, x  up                                     0.1.0"

@@ -1,7 +1,6 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, AlertProblem, Observation};
-use crate::health::{Problem, has_forecast, has_leave_request, has_recovery_warning, nearly_full_spool};
 use hayloft_gateway_jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use serde::Serialize;
@@ -11,10 +10,10 @@ const MAX_TEXT_BYTES: usize = 1800;
 /// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
 const GATEWAY_PHRASES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
 
-/// Collects the current cluster and change feed problems. `feeds` is `None` until the feeds have been checked.
+/// Collects the current problems and warnings. `knows_feeds` is false until the change feeds have been checked.
 pub(super) fn observation(
     health: &ClusterHealth,
-    feeds: Option<Vec<Problem>>,
+    knows_feeds: bool,
     instance: &str,
     hostname: &str,
 ) -> Observation {
@@ -32,12 +31,9 @@ pub(super) fn observation(
     let outage = (!has_quorum)
         .then(|| to_alert("Requests fail: too few storage nodes are reachable for a quorum.", ""));
     let cluster = health.problems.iter().zip(&health.advice).map(|(what, advice)| to_alert(what, advice));
-    let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
-    let feeds = feeds.into_iter().flatten().map(|problem| to_alert(&problem.what, &problem.advice));
-    // Alert on a witness's nearly full block spool only while the cluster is unhealthy. Otherwise the spool is already draining.
-    let witness = health.witness.as_ref().filter(|_| health.status != HealthStatus::Healthy);
-    let spool = witness.and_then(nearly_full_spool).map(|problem| to_alert(&problem.what, &problem.advice));
-    let problems = outage.into_iter().chain(cluster).chain(spool).chain(feeds).collect();
+    let is_partial = health.status == HealthStatus::Unavailable || !knows_feeds;
+    let warnings = health.alerting_warnings().map(|warning| to_alert(&warning.what, &warning.advice));
+    let problems = outage.into_iter().chain(cluster).chain(warnings).collect();
     Observation { problems, lingering: Vec::new(), is_partial }
 }
 
@@ -87,15 +83,7 @@ impl Message {
         } else {
             "No longer reported"
         };
-        let summary = if is_only_warnings
-            && (has_recovery_warning(health) || has_leave_request(health) || has_forecast(health))
-        {
-            "All nodes are serving."
-        } else if is_only_warnings {
-            "Notifications or replication have a problem. The cluster itself is healthy."
-        } else {
-            &health.summary
-        };
+        let summary = if is_only_warnings { "All nodes are serving." } else { &health.summary };
         let mut lines = vec![format!("{title}. {summary}")];
         lines.extend(alert.began.iter().map(|problem| format!("New: {} {}", problem.what, problem.advice)));
         lines.extend(alert.ended.iter().map(|problem| format!("{ended}: {}", problem.what)));
@@ -156,36 +144,34 @@ mod tests {
 
     #[test]
     fn an_outage_is_reported_and_makes_the_observation_partial() {
-        let observed = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
+        let observed = observation(&health("unavailable", 0, &[]), true, "id", "pi");
         assert!(
             observed.is_partial && observed.problems[0].what.starts_with("Requests fail"),
             "{observed:?}"
         );
-        let observed = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
+        let observed = observation(&health("healthy", 256, &[]), true, "id", "pi");
         assert!(!observed.is_partial && observed.problems.is_empty(), "{observed:?}");
-        assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
+        assert!(observation(&health("healthy", 256, &[]), false, "id", "pi").is_partial);
     }
 
     #[test]
-    fn a_nearly_full_spool_is_reported_while_the_cluster_is_degraded() {
-        let witness = json!({"id": "ab".repeat(32), "name": "pi", "spoolUsedBytes": 90, "spoolLimitBytes": 100,
-            "spoolState": "nearlyFull", "heldFor": ["barn"]});
-        for (status, expected) in
-            [("degraded", &["The spool of witness pi is nearly full."][..]), ("healthy", &[])]
+    fn risks_and_accepted_warnings_are_not_reported() {
+        for (level, is_accepted, expected) in
+            [("attention", false, 1), ("notice", false, 1), ("risk", false, 0), ("attention", true, 0)]
         {
+            let warnings = json!([{"level": level, "what": "What.", "advice": "", "manual": "", "isAccepted": is_accepted}]);
             let health = ClusterHealth {
-                witness: serde_json::from_value(witness.clone()).unwrap(),
-                ..health(status, 256, &[])
+                warning_details: serde_json::from_value(warnings).unwrap(),
+                ..health("healthy", 256, &[])
             };
-            let problems = observation(&health, Some(Vec::new()), "id", "pi").problems;
-            assert_eq!(problems.iter().map(|problem| problem.what.as_str()).collect::<Vec<_>>(), expected);
+            assert_eq!(observation(&health, true, "id", "pi").problems.len(), expected, "{level}");
         }
     }
 
     #[test]
     fn a_problem_of_this_gateway_names_it() {
         let texts = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
-        let problems = observation(&health("degraded", 256, &texts), None, "id", "pi").problems;
+        let problems = observation(&health("degraded", 256, &texts), false, "id", "pi").problems;
         assert_eq!((problems[0].gateway.as_deref(), problems[1].gateway.as_deref()), (None, Some("id")));
         assert_eq!(problems[1].what, "The certificate of the gateway on pi has expired.");
     }
@@ -218,7 +204,7 @@ mod tests {
         let alert =
             Alert { began: vec![], ended: vec![problem("Down.")], ongoing: vec![problem("Failing.")] };
         let text = Message::new(&alert, &health("healthy", 256, &[]), "pi").text;
-        assert!(text.contains("itself is healthy.\nResolved: Down.\nOngoing: Failing."), "{text}");
+        assert!(text.contains("are serving.\nResolved: Down.\nOngoing: Failing."), "{text}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{Monitor, Problem, alerting_warnings, assess, feed_problems, unresolved_failures};
+use super::health::{Monitor, Problem, assess, unresolved_failures};
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
@@ -198,13 +198,13 @@ impl Alerts {
         self.monitor.survey_feeds(REFRESH_INTERVAL);
         self.monitor.poll_nodes_if_older(REPORT_MAX_AGE).await;
         let facts = self.monitor.facts();
-        let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
-        let mut observation = message::observation(&health, feeds, &self.instance, &self.hostname);
+        let health = assess(&facts);
+        let mut observation =
+            message::observation(&health, facts.feeds.is_some(), &self.instance, &self.hostname);
         let failures = unresolved_failures(facts.feeds.as_deref().unwrap_or_default()).into_iter();
         let to_alert =
             |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
         observation.lingering = failures.map(to_alert).collect();
-        observation.problems.extend(alerting_warnings(&facts).map(to_alert));
         tracker.observe(self.now(), observation);
         health
     }

@@ -3,6 +3,7 @@
 //! The *roster* is the signed membership list. A *bridge* relays connections to nodes without an open port. A *forced layout* is one that
 //! `force-new-cluster` created without a quorum.
 
+use super::acceptance::Accepted;
 use super::spool_trend::SpoolTrend;
 use hayloft_common::capability::{OldMember, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
@@ -21,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node with this many blocks to fetch is not a complete copy. A few are normal: writes do not wait for the slowest node.
+/// A node of release 0.4 does not report the age of its backlog. With this many blocks to fetch, it is not a complete copy.
 const BLOCK_BACKLOG: u64 = 1000;
 
 /// The input of the health model.
@@ -57,6 +58,9 @@ pub struct Facts {
     pub workers: Vec<WorkerInfo>,
     /// A copy of the recovery key is on this gateway's machine.
     pub has_recovery_key: bool,
+    /// The review after a gateway's removal is not known to be confirmed.
+    pub has_open_review: bool,
+    pub accepted: Accepted,
 }
 
 /// What a gateway knows about the cluster's keys. The default is a cluster without encryption.
@@ -158,6 +162,11 @@ pub(crate) fn is_writable(report: &NodeReport) -> bool {
 /// Whether a node takes writes again, and still lacks some that it has refused.
 pub(crate) fn is_catching_up(report: &NodeReport) -> bool {
     is_writable(report) && report.space.is_some_and(|space| space.has_missed_writes)
+}
+
+/// Whether a node cannot show that it has all but the latest writes.
+pub(super) fn is_lagging(report: &NodeReport) -> bool {
+    report.evidence.as_ref().is_some_and(|evidence| !evidence.is_current)
 }
 
 pub(super) fn is_full(disk: &DiskStatus) -> bool {
@@ -371,12 +380,15 @@ impl Facts {
         let to_fetch = report.status.to_fetch.filter(|_| self.layout.phase == Phase::Stable);
         let has_bad_disk = report.status.disks.iter().any(|disk| !disk.healthy);
         let lacks_blocks = to_fetch.is_some_and(|backlog| {
-            has_bad_disk || report.allowed_bytes() == 0 || backlog.blocks >= BLOCK_BACKLOG
+            has_bad_disk
+                || report.allowed_bytes() == 0
+                || report.evidence.is_none() && backlog.blocks >= BLOCK_BACKLOG
         });
         read.roles.contains_key(&id)
             && (report.synced < read.version
                 || lacks_blocks
                 || is_catching_up(report)
+                || is_lagging(report)
                 || stuck_blocks(report) > 0)
     }
 

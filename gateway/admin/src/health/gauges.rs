@@ -11,6 +11,7 @@ fn gauge(value: impl TryInto<i64>) -> i64 {
 }
 
 pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
+    gauges.needs_attention.set(i64::from(health.needs_attention));
     gauges.healthy.set(i64::from(health.status == HealthStatus::Healthy));
     gauges.available.set(i64::from(health.status != HealthStatus::Unavailable));
     gauges.connected_nodes.set(gauge(health.connected_nodes));

@@ -1,26 +1,27 @@
-//! Warnings for nodes whose host (the machine's owner) has asked to leave the cluster. They do not degrade the cluster's status, but are
-//! sent as alerts.
+//! Warnings for nodes whose host (the machine's owner) has asked to leave the cluster. A request needs attention until a layout grants it.
 
+use super::acceptance::Warning;
 use super::facts::Facts;
 use super::next_steps::change_commands;
-use super::problems::{Problem, problem};
+use super::problems::problem;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::ClusterHealth;
 
 const MANUAL_SECTION: &str = "hosting.md#leave-the-cluster";
 
 /// Returns a warning for each node that is leaving. Stale reports count too, because the host may already have switched the node off.
-pub(super) fn leave_requests(facts: &Facts) -> Vec<Problem> {
+pub(super) fn leave_requests(facts: &Facts) -> Vec<Warning> {
     let requests = facts.nodes.iter().filter(|(_, node)| !node.removed).filter_map(|(id, node)| {
         let hosting = node.report.as_ref()?.hosting.filter(|hosting| hosting.is_leaving)?;
         let what = format!("The host of {} wants to leave the cluster.", facts.name(*id));
-        Some(problem(MANUAL_SECTION, what, advice(facts, *id, hosting.is_drained)))
+        let request = problem(MANUAL_SECTION, what, advice(facts, *id, hosting.is_drained));
+        let is_granted = !facts.layout.newest().roles.contains_key(id);
+        Some(if is_granted {
+            Warning::notice(request)
+        } else {
+            Warning::incident(request, [format!("leave {id}")])
+        })
     });
     requests.collect()
-}
-
-pub(crate) fn has_leave_request(health: &ClusterHealth) -> bool {
-    health.warning_manual.iter().any(|manual| manual == MANUAL_SECTION)
 }
 
 fn advice(facts: &Facts, id: NodeId, is_drained: bool) -> String {

@@ -12,11 +12,13 @@ use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
 use super::space::{forecast, space_problems};
 use super::spool::{full_spool, witness_status};
+use super::verdicts::verdicts;
 use super::warnings::warnings;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, read_quorum, write_quorum};
 use hayloft_proto::admin::{
-    ClusterHealth, ClusterShares, HealthStatus, NodeHealth, NodeState, Redundancy, SpoolState, WitnessStatus,
+    ClusterHealth, ClusterShares, HealthStatus, NodeHealth, NodeState, Redundancy, SpoolState, WarningDetail,
+    WarningLevel, WitnessStatus,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,13 +33,14 @@ struct Replica<'a> {
 
 /// Sums and minima over all partitions.
 #[derive(Default)]
-struct PartitionStats {
-    partitions: usize,
+pub(super) struct PartitionStats {
+    pub(super) partitions: usize,
     with_quorum: usize,
-    with_write_quorum: usize,
+    pub(super) with_read_quorum: usize,
+    pub(super) with_write_quorum: usize,
     with_every_copy: usize,
     min_copies: Option<usize>,
-    min_tolerated_zone_failures: Option<usize>,
+    pub(super) min_tolerated_zone_failures: Option<usize>,
 }
 
 pub fn assess(facts: &Facts) -> ClusterHealth {
@@ -84,8 +87,8 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
             forecast,
         }
     };
-    let (warning_manual, warnings) =
-        warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();
+    let warnings: Vec<_> =
+        warnings(facts).into_iter().map(|warning| warning.into_detail(&facts.accepted)).collect();
     // Omit the feed status during an outage: it cannot be refreshed, and stale data would look current.
     let feeds = facts.feeds.as_deref().filter(|_| status != HealthStatus::Unavailable);
     ClusterHealth {
@@ -102,8 +105,14 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
-        warnings,
-        warning_manual,
+        needs_attention: status != HealthStatus::Healthy
+            || warnings
+                .iter()
+                .any(|warning| warning.level == WarningLevel::Attention && !warning.is_accepted),
+        warnings: warnings.iter().map(WarningDetail::text).collect(),
+        warning_manual: warnings.iter().map(|warning| warning.manual.clone()).collect(),
+        warning_details: warnings,
+        verdicts: redundancy.map(|redundancy| verdicts(facts, &stats, redundancy)),
         redundancy,
         capacity: capacity(facts),
         stored: facts.stored,
@@ -174,7 +183,9 @@ fn partition_stats(
             has_every_copy &= copies.len() == set.len();
             update_min(&mut stats.min_tolerated_zone_failures, tolerated_zone_failures(&copies, quorum));
         }
-        let read = serving(&layout.read_set(partition).unwrap_or_default());
+        let read_set = layout.read_set(partition).unwrap_or_default();
+        let read = serving(&read_set);
+        stats.with_read_quorum += usize::from(read.len() >= read_quorum(facts.mode, read_set.len()));
         update_min(&mut stats.min_copies, read.iter().filter(|r| r.complete).count());
         stats.with_quorum += usize::from(has_quorum);
         stats.with_write_quorum += usize::from(has_write_quorum);
@@ -260,7 +271,8 @@ fn summary(
         }
         _ if stats.with_quorum < total => {
             format!(
-                "Requests fail for {} of {total} partitions, which have no quorum.",
+                "{} fail for {} of {total} partitions, which have no quorum.",
+                if stats.with_read_quorum < total { "Requests" } else { "Writes" },
                 total - stats.with_quorum
             )
         }

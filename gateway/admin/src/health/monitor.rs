@@ -1,5 +1,6 @@
 //! Gathers the facts for the health model: the nodes' reports, the size of the buckets, and the state of their feeds.
 
+use super::acceptance::Accepted;
 use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
 use super::locked::LockedBytes;
@@ -12,8 +13,10 @@ use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Loss, Partition};
 use hayloft_common::schema::BucketRow;
-use hayloft_common::schema::setting::{ObjectLock, Setting as _};
+use hayloft_common::schema::setting::number::ACCEPTED_WARNINGS;
+use hayloft_common::schema::setting::{ObjectLock, Setting as _, Targets};
 use hayloft_common::worker::Host as _;
+use hayloft_gateway_data::control::cached_settings::read_record;
 use hayloft_gateway_data::{BucketCounters, DomainError, Gateway};
 use hayloft_gateway_http::tls::Tls;
 use hayloft_gateway_jobs::reseal::Resealer;
@@ -71,6 +74,7 @@ struct State {
     stopped_gateways: BTreeSet<String>,
     secret_gateway_zones: BTreeSet<Option<String>>,
     is_s3_gated: bool,
+    accepted: Accepted,
     cached_health: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// The earliest time of the next bucket usage refresh; `Duration::MAX` while a refresh is running.
@@ -162,8 +166,29 @@ impl Monitor {
         // The previous bucket usage totals are used if a refresh times out or is not due yet.
         let counted = tokio::time::timeout(REFRESH_WAIT, self.start_usage_refresh());
         let surveyed = tokio::time::timeout(REFRESH_WAIT, self.start_survey(Duration::ZERO));
-        let _ = futures::future::join3(self.poll_nodes(), counted, surveyed).await;
+        let _ =
+            futures::future::join4(self.poll_nodes(), counted, surveyed, self.refresh_acceptances()).await;
         assess(&self.facts())
+    }
+
+    /// Reads which warnings the operator has accepted, and whether the latest review is confirmed.
+    pub(crate) async fn read_acceptances(&self) -> Result<(), DomainError> {
+        let control = &self.gateway.control;
+        let (settings, _) =
+            futures::try_join!(control.read_settings(Targets::BUCKET), control.unfinished_review())?;
+        let mut state = self.state.lock();
+        (state.accepted, state.cached_health) =
+            (read_record(&settings.row, ACCEPTED_WARNINGS).unwrap_or_default(), None);
+        Ok(())
+    }
+
+    /// Without a quorum, the last result stays in use.
+    async fn refresh_acceptances(&self) {
+        if !self.membership.cluster().layout().is_empty()
+            && let Ok(Err(error)) = tokio::time::timeout(REPORT_DEADLINE, self.read_acceptances()).await
+        {
+            tracing::debug!(%error, "cannot read the accepted warnings");
+        }
     }
 
     /// Asks every node for its report.
@@ -225,6 +250,10 @@ impl Monitor {
         let polled_at = self.state.lock().polled_at;
         if polled_at.is_none_or(|at| self.now().saturating_sub(at) >= max_age) {
             self.poll_nodes().await;
+            // Only then can an acceptance through another gateway matter, so the disks of a quiet cluster are not read.
+            if self.last_health().alerting_warnings().next().is_some() {
+                self.refresh_acceptances().await;
+            }
         }
     }
 
@@ -322,6 +351,8 @@ impl Monitor {
             encryption,
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
+            has_open_review: self.gateway.control.has_open_review(),
+            accepted: state.accepted.clone(),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
             is_time_disputed: self.membership.is_time_disputed(),
             workers: WorkerInfo::list(self.gateway.workers(), self.now()),
@@ -493,6 +524,7 @@ impl Monitor {
             recovery: None,
             hosting: None,
             space: None,
+            evidence: None,
             shares: None,
         }
     }

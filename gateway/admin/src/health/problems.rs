@@ -4,7 +4,8 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{
-    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_writable, stuck_blocks,
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_lagging, is_writable,
+    stuck_blocks,
 };
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
@@ -295,7 +296,11 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
         ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
-    let activity = if is_catching_up(report) && report.synced > 0 { "catching up" } else { "being refilled" };
+    let activity = if (is_catching_up(report) || is_lagging(report)) && report.synced > 0 {
+        "catching up"
+    } else {
+        "being refilled"
+    };
     Some(problem(
         NODE_STATES,
         format!("Storage node {} is {activity} and does not count as a copy yet.", facts.name(id)),

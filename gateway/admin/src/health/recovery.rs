@@ -1,32 +1,65 @@
-//! Warnings about mass deletions, and about stale metadata mirrors (the copies of a node's metadata on its data disks). They do not degrade
-//! the cluster's status, but are sent as alerts.
+//! Warnings about mass deletions, restored metadata, damaged recovery points, and stale metadata mirrors (the copies of a node's metadata on
+//! its data disks).
 
+use super::acceptance::Warning;
 use super::facts::Facts;
 use super::problems::{Problem, problem};
 use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{ClusterHealth, RecoverySummary};
+use hayloft_proto::admin::{RecoverySummary, WarningLevel};
+use hayloft_proto::message::evidence::{MassDeletion, Restore};
 use hayloft_proto::message::membership::NodeReport;
 use std::time::Duration;
 
 /// The mirror lag that causes a warning. The lag is normally under a minute.
 const MAX_MIRROR_LAG: Duration = Duration::from_mins(5);
-/// A deletion causes a warning if it affects at least 1/4 of a node's data and at least 100 MB, apart from regular churn. The Prometheus
-/// alert `HayloftMassDeletion` uses the same thresholds.
-const MASS_DELETION: (u64, u64) = (4, 100_000_000);
 
 const MIRROR: &str = "recovery-points.md#the-metadata-mirror";
+const DAMAGED: &str = "recovery-points.md#damaged-points";
+const ROLLBACK: &str = "disaster-recovery.md#roll-back-a-virtual-machine";
 const RANSOMWARE: &str = "recovery-points.md#recover-from-ransomware";
 
-pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Problem> {
-    let mirrors = facts
-        .reports_by_node()
-        .filter_map(|(id, report)| stale_mirror(&facts.name(id), report.recovery.as_ref()?));
-    mass_deletion(facts).into_iter().chain(mirrors).collect()
+pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Warning> {
+    let mut all = Vec::from_iter(mass_deletion(facts));
+    for (id, report) in facts.reports_by_node() {
+        let name = facts.name(id);
+        if let Some(evidence) = &report.evidence {
+            all.extend(evidence.restore.map(|restore| restored(&name, restore)));
+            all.extend(damaged_points(&name, &evidence.damaged_points));
+        }
+        all.extend(
+            report.recovery.as_ref().and_then(|recovery| stale_mirror(&name, recovery)).map(Warning::fault),
+        );
+    }
+    all
 }
 
-pub(crate) fn has_recovery_warning(health: &ClusterHealth) -> bool {
-    health.warning_manual.iter().any(|manual| [MIRROR, RANSOMWARE].contains(&manual.as_str()))
+fn restored(name: &str, restore: Restore) -> Warning {
+    let state = restore
+        .state_ms
+        .map_or("an earlier state".to_owned(), |ms| format!("its state of {}", write_iso(ms)));
+    let advice = format!(
+        "The node continues from {state}, and no other node has a copy. Any later writes are lost, and later deletions undone: repeat \
+         them, and run `hayloft verify`."
+    );
+    let (level, event) = if restore.is_rollback {
+        (WarningLevel::Attention, "was rolled back")
+    } else {
+        (WarningLevel::Notice, "was restored")
+    };
+    let problem =
+        problem(ROLLBACK, format!("The metadata of {name} {event}, so recent changes may be lost."), advice);
+    let mut warning = Warning::incident(problem, [format!("restore {}", restore.id)]);
+    warning.level = level;
+    warning
+}
+
+fn damaged_points(name: &str, points: &[u64]) -> Option<Warning> {
+    let advice = "Some objects cannot be extracted from them; `hayloft recovery-points` marks them. Check that node's disks.";
+    let problem = problem(DAMAGED, format!("Recovery points on {name} are damaged."), advice);
+    (!points.is_empty())
+        .then(|| Warning::incident(problem, points.iter().map(|point| format!("point {point}"))))
 }
 
 fn stale_mirror(name: &str, recovery: &RecoverySummary) -> Option<Problem> {
@@ -45,30 +78,39 @@ fn stale_mirror(name: &str, recovery: &RecoverySummary) -> Option<Problem> {
     ))
 }
 
-/// Warns about a recent mass deletion. Reports only the most affected node, because a deletion affects all replicas.
-fn mass_deletion(facts: &Facts) -> Option<Problem> {
-    let deleted = |(id, report): (NodeId, &NodeReport)| {
-        // A witness and a removed node are expected to drop all their blocks.
-        let recovery = report
-            .recovery
-            .as_ref()
-            .filter(|recovery| !recovery.is_frozen && !facts.layout.current.is_witness(id))?;
-        let bytes = recovery
-            .recently_retained_bytes
-            .saturating_sub(report.space.map_or(0, |space| space.regular_churn_bytes));
-        let total = report.current_bytes()?.saturating_add(bytes);
-        (bytes >= (total / MASS_DELETION.0).max(MASS_DELETION.1)).then_some((bytes, total, id))
+/// Names only the most affected node, because a deletion affects all replicas.
+fn mass_deletion(facts: &Facts) -> Option<Warning> {
+    let of_node = |(id, report): (NodeId, &NodeReport)| match &report.evidence {
+        Some(evidence) => Some((evidence.mass_deletion?, id)),
+        None => Some((deletion_on_old_node(facts, id, report)?, id)),
     };
-    let (bytes, total, id) = facts.reports_by_node().filter_map(deleted).max()?;
-    Some(problem(
+    let deletions: Vec<_> = facts.reports_by_node().filter_map(of_node).collect();
+    let (largest, id) = deletions.iter().max()?;
+    let problem = problem(
         RANSOMWARE,
-        "A large part of the data was recently deleted, overwritten or moved.".to_owned(),
+        "A large part of the data was recently deleted or overwritten.".to_owned(),
         format!(
-            "On {}, it is {} of {}. Layout changes, erasure coding and `hayloft encrypt` also cause this. If it is unexpected, restore \
-             the data with `hayloft extract` before the recovery points expire: `hayloft recovery-points` shows when.",
-            facts.name(id),
-            human_size(bytes),
-            human_size(total)
+            "On {}, it is {} of {}. `hayloft encrypt` also causes this. If it is unexpected, restore the data with `hayloft extract` before \
+             the recovery points expire: `hayloft recovery-points` shows when.",
+            facts.name(*id),
+            human_size(largest.bytes),
+            human_size(largest.total_bytes)
         ),
+    );
+    Some(Warning::incident(
+        problem,
+        deletions.iter().map(|(deletion, id)| format!("deletion {id} {}", deletion.id)),
     ))
+}
+
+/// Release 0.4 reports only the recently retained bytes, which include moved data.
+fn deletion_on_old_node(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<MassDeletion> {
+    // A witness and a removed node are expected to drop all their blocks.
+    let recovery = report
+        .recovery
+        .as_ref()
+        .filter(|recovery| !recovery.is_frozen && !facts.layout.current.is_witness(id))?;
+    let bytes = recovery.recently_retained_bytes;
+    // The ID changes when the deletion doubles.
+    MassDeletion::of(bytes.checked_ilog2()?.into(), bytes, report.current_bytes()?)
 }

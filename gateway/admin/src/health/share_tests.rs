@@ -194,6 +194,8 @@ fn a_nearly_full_spool_is_a_warning_and_a_full_one_a_problem() {
     assert_eq!(health.witness.unwrap().held_for, ["n1 (01010101)"]);
     let health = health_during_outage(8 * GB);
     assert!(health.warnings[0].starts_with("The spool of witness n2 (02020202) is nearly full."));
+    assert_eq!(health.alerting_warnings().count(), 1);
+    assert_eq!(assess(&with_witness(8 * GB)).alerting_warnings().count(), 0, "it is draining");
     let health = health_during_outage(10 * GB - 500_000);
     assert_eq!(health.problems[1], "The spool of witness n2 (02020202) is full.");
     assert!(health.advice[1].contains("Bring back n1") && health.advice[1].contains("--witness SIZE"));

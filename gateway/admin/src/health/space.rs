@@ -6,7 +6,7 @@ use super::problems::{Problem, problem};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ZoneRedundancy;
-use hayloft_proto::admin::{ClusterHealth, NodeState, SpaceForecast};
+use hayloft_proto::admin::{NodeState, SpaceForecast};
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -181,10 +181,6 @@ pub(super) fn forecasts(facts: &Facts) -> Vec<Problem> {
         Some(problem(FORECAST, what, growth.into_iter().chain(churn).collect::<String>() + remedy))
     };
     facts.nodes.keys().copied().filter_map(warning).collect()
-}
-
-pub(crate) fn has_forecast(health: &ClusterHealth) -> bool {
-    health.nodes.iter().any(|node| node.forecast.is_some())
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub(super) fn healthy_node(node: usize) -> NodeFacts {
         recovery: None,
         hosting: None,
         space: None,
+        evidence: None,
     };
     NodeFacts {
         hostname: Some(hostname),
@@ -99,6 +100,8 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         is_time_disputed: false,
         secret_gateway_zones: [].into(),
         has_recovery_key: false,
+        has_open_review: false,
+        accepted: super::Accepted::default(),
     }
 }
 

@@ -1,12 +1,12 @@
-//! Health warnings: risky configurations that may be intentional, and problems with targets or with nodes that hold no data. Warnings do
-//! not make the cluster degraded.
+//! Health warnings: everything that an operator should know, and that does not make the cluster degraded. This file gives each its level.
 
+use super::acceptance::Warning;
 use super::capacity::{has_outgrown, offered_bytes, size_of_disks};
 use super::encryption;
 use super::facts::{Facts, zones_of};
 use super::feeds::feed_problems;
 use super::hosts::leave_requests;
-use super::problems::{NODE_DOWN, Problem, connection};
+use super::problems::{NODE_DOWN, Problem, connection, problem};
 use super::recovery::recovery_warnings;
 use super::routes::{endpoint_names, sole_bridges};
 use super::shares::is_needed_for_rebuild;
@@ -16,32 +16,65 @@ use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Partition, Role};
-use hayloft_proto::admin::NodeState;
+use hayloft_proto::admin::{NodeState, WarningLevel};
+use hayloft_proto::message::operate::WorkerInfo;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A capacity below this many bytes causes a warning, because its unit was probably omitted.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
-/// The consecutive errors of a worker that cause a warning.
-const WORKER_ERROR_THRESHOLD: u32 = 3;
 
-/// The warnings that are also sent as alerts.
-pub(crate) fn alerting_warnings(facts: &Facts) -> impl Iterator<Item = Problem> {
-    recovery_warnings(facts).into_iter().chain(leave_requests(facts)).chain(forecasts(facts))
+/// All warnings, the most urgent first.
+pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
+    let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
+    let mut all = recovery_warnings(facts);
+    all.extend(failing_workers(facts).chain(feeds).chain(open_review(facts)).map(Warning::fault));
+    all.extend(leave_requests(facts));
+    all.extend(forecasts(facts).into_iter().map(Warning::notice));
+    if let Some(spool) = witness_status(facts).as_ref().and_then(nearly_full_spool) {
+        // With all nodes up, the spool is already draining.
+        let is_draining = facts.layout.storage_nodes().into_iter().all(|id| facts.state(id) == NodeState::Up);
+        let mut warning = Warning::notice(spool);
+        if is_draining {
+            warning.level = WarningLevel::Risk;
+        }
+        all.push(warning);
+    }
+    all.extend(risks(facts).iter().map(|(manual, text)| Warning::risk(manual, text)));
+    all.sort_by_key(|warning| warning.level);
+    all
 }
 
-/// Each warning, with the section of the manual that covers it.
-pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
+/// The errors themselves are left out, because they can name objects.
+fn failing_workers(facts: &Facts) -> impl Iterator<Item = Problem> {
+    let own = WorkerInfo::failing(&facts.workers).map(|worker| (worker, "this gateway".to_owned()));
+    let of_nodes = facts.reports_by_node().flat_map(move |(id, report)| {
+        let workers = report.evidence.iter().flat_map(|evidence| &evidence.failing_workers);
+        workers.map(move |worker| (worker.as_str(), facts.name(id)))
+    });
+    own.chain(of_nodes).map(|(worker, host)| {
+        let what = format!("The worker \"{worker}\" of {host} keeps failing.");
+        problem("monitoring.md#background-workers", what, "`hayloft worker list --errors` shows why.")
+    })
+}
+
+fn open_review(facts: &Facts) -> Option<Problem> {
+    let what = "The review after a gateway's removal is not confirmed.";
+    let advice = "`hayloft review` lists what is paused until then.";
+    facts.has_open_review.then(|| problem("encryption.md#revoke-a-stolen-gateway", what.to_owned(), advice))
+}
+
+/// Each standing risk, with the section of the manual that covers it.
+fn risks(facts: &Facts) -> Vec<(&'static str, String)> {
     let with_manual = |manual: &'static str| move |text: String| (manual, text);
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
-    all.extend(alerting_warnings(facts).map(to_warning));
     let layout_issues = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(layout_issues.into_iter().chain(shared_zone_warning(newest)).map(with_manual("layout.md")));
     all.extend(disk_majority_warning(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
-    all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
-    for (id, state) in states.iter().filter(|(id, _)| !facts.affects_health(**id)) {
-        if *state == NodeState::Down && !facts.layout.has_role(*id) {
+    for id in facts.nodes.keys().filter(|id| !facts.affects_health(**id)) {
+        let state = facts.state(*id);
+        if state == NodeState::Down && !facts.layout.has_role(*id) {
             // No warning for a machine that has just joined: the next steps already tell the operator to start it.
             if facts.is_machine(*id) && facts.staged.roles().any(|(node, role)| node == *id && role.is_some())
             {
@@ -49,7 +82,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             }
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
             all.push((NODE_DOWN, down_without_role(facts, *id, &cause.unwrap_or_default())));
-        } else if let Some(problem) = connection(facts, *id, *state) {
+        } else if let Some(problem) = connection(facts, *id, state) {
             all.push(to_warning(problem));
         }
     }
@@ -73,18 +106,6 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         );
         ("installation.md#add-a-gateway", text)
     }));
-    // The error itself is left out, because it can name an object.
-    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= WORKER_ERROR_THRESHOLD).map(
-        |worker| {
-            let text = format!(
-                "The worker \"{}\" of this gateway keeps failing. `hayloft worker list --errors` shows why.",
-                worker.name
-            );
-            ("monitoring.md#background-workers", text)
-        },
-    ));
-    let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
-    all.extend(feeds.into_iter().map(to_warning));
     all.extend(facts.has_recovery_key.then(|| {
         let text = "The recovery key is still on this gateway's machine, and would be lost with it. Save it elsewhere with `hayloft recovery-key \
          export`, then delete it here with `hayloft recovery-key remove`.";

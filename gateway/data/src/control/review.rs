@@ -78,6 +78,12 @@ impl Control {
         Ok((!stored.is_finished).then_some((review, stored)))
     }
 
+    /// Whether [`Control::unfinished_review`] has yet to find the latest review finished. Uses only the cache.
+    pub fn has_open_review(&self) -> bool {
+        self.review()
+            .is_some_and(|review| self.cached_confirmations(review).is_none_or(|cached| !cached.is_finished))
+    }
+
     /// The inverse of [`Control::awaits_review`], using only the cache. Returns false on a cache miss.
     pub(super) fn is_known_confirmed(&self, item: &Item) -> bool {
         self.review()

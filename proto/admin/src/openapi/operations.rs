@@ -132,6 +132,9 @@ impl Operation {
                     "Connect to nodes, each given as `HOST:PORT` or `ID@HOST:PORT`",
                 )
                 .body::<Vec<String>>(),
+            E::AcceptWarnings => CLUSTER
+                .op::<Vec<api::WarningDetail>>("Accept standing risks or incidents, until they change")
+                .body::<api::AcceptWarnings>(),
             E::ForgetClusterNode => CLUSTER
                 .op::<api::ForgetClusterNode>("Forget a node that is down and has no role")
                 .body::<api::ForgetClusterNode>(),

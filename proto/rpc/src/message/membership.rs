@@ -1,6 +1,7 @@
 //! The messages of gossip, layout consensus and status reports.
 
 use super::block::ShareStats;
+use super::evidence::Evidence;
 use super::message;
 use super::recovery::RecoverySummary;
 use super::space::SpaceReport;
@@ -236,6 +237,9 @@ pub struct NodeReport {
     /// Nodes up to release 0.4 omit it.
     #[serde(default)]
     pub space: Option<SpaceReport>,
+    /// Nodes up to release 0.4 omit it.
+    #[serde(default)]
+    pub evidence: Option<Evidence>,
 }
 
 /// The space limit and leave request set by the host of a node's machine.
@@ -291,6 +295,7 @@ impl Serialize for NodeReport {
             recovery,
             hosting,
             space,
+            evidence,
         } = self;
         let has_findings = *is_catching_up
             || *verify_problems > 0
@@ -298,6 +303,7 @@ impl Serialize for NodeReport {
             || !cloned_peers.is_empty()
             || *has_acknowledged_losses;
         let length = match (recovery, has_findings, shares) {
+            _ if evidence.is_some() => 17,
             _ if space.is_some() => 16,
             _ if hosting.is_some() => 15,
             (Some(_), ..) => 14,
@@ -331,6 +337,9 @@ impl Serialize for NodeReport {
         }
         if length >= 16 {
             fields.serialize_element(space)?;
+        }
+        if length >= 17 {
+            fields.serialize_element(evidence)?;
         }
         fields.end()
     }

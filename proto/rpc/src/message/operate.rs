@@ -36,6 +36,11 @@ pub struct WorkerInfo {
 }
 
 impl WorkerInfo {
+    /// The names of the workers whose last three steps failed.
+    pub fn failing(workers: &[Self]) -> impl Iterator<Item = &str> {
+        workers.iter().filter(|worker| worker.errors_in_a_row >= 3).map(|worker| worker.name.as_str())
+    }
+
     /// Lists the workers in order of name. `now` is the daemon's monotonic time.
     pub fn list(workers: &Workers, now: Duration) -> Vec<Self> {
         workers.list().iter().map(|slot| Self::new(slot, now)).collect()

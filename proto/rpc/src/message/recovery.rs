@@ -49,6 +49,9 @@ pub struct RecoveryStatus {
     pub mirror_lag_ms: u64,
     /// Why the mirror could not be written, for each data disk whose last update failed.
     pub errors: Vec<String>,
+    /// The IDs of the points that cannot be read completely.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged_points: Vec<u64>,
 }
 
 impl RecoveryStatus {

@@ -1,6 +1,10 @@
 //! Checks the data disks every few seconds: updates their health, triggers preallocation, and reopens disks that are back.
 
+use crate::blocks::ReturnedDisk;
 use crate::data_disks::{self, EngineIndex};
+use crate::meta::{Identity, MetaError};
+use crate::node::Node;
+use crate::recovery;
 use crate::rounds::BLOCK_SCAN;
 use crate::workers::Background;
 use crate::workers::disks::missing_disk;
@@ -29,6 +33,23 @@ pub fn watch(background: &Arc<Background>) {
     });
 }
 
+/// Returns whether any disk was reopened. One with a newer mirror stays offline, so that the next start can restore it. Blocks its thread.
+fn reopen(node: &Node, returned: Vec<ReturnedDisk>) -> Result<bool, MetaError> {
+    let engine = &node.rows.engine;
+    let identity = Identity { cluster: node.control.cluster.pool().trust().cluster(), node: node.id };
+    let mut unindexed = data_disks::unindexed(&**engine)?;
+    for disk in &returned {
+        if recovery::has_newer_mirror(&**engine, disk.directory(), &identity)? {
+            tracing::error!(
+                "the metadata is older than a data disk that was mounted late; restart this node to restore it"
+            );
+            node.control.membership.record_rollback();
+            unindexed.insert(disk.id());
+        }
+    }
+    Ok(node.blocks.store.reopen_missing_disks(returned, &EngineIndex(engine.clone()), &unindexed))
+}
+
 /// Reopens missing disks that are back.
 async fn reopen_missing_disks(background: &Background) {
     let (node, engine) = (&background.node, &background.node.rows.engine);
@@ -38,11 +59,8 @@ async fn reopen_missing_disks(background: &Background) {
         tracing::error!(%error, "a disk is back but cannot be used yet; retrying");
         return;
     }
-    let (blocks, metadata) = (node.blocks.store.clone(), engine.clone());
-    let reopened = node.env.run_blocking(move || {
-        data_disks::unindexed(&*metadata)
-            .map(|unindexed| blocks.reopen_missing_disks(returned, &EngineIndex(metadata), &unindexed))
-    });
+    let shared = node.clone();
+    let reopened = node.env.run_blocking(move || reopen(&shared, returned));
     match reopened.await {
         Ok(Ok(true)) => {}
         Ok(Err(error)) => {

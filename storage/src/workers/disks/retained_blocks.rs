@@ -6,11 +6,15 @@
 
 use crate::blocks::RetainedCopy;
 use crate::meta::{KeyRange, Space};
+use crate::node::Node;
+use crate::tables::TablesError;
+use crate::workers::state::resync_progress::is_indexed;
 use crate::workers::support::block_copies;
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::placement_hash_of_block;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +36,8 @@ struct Pass {
     from: Vec<u8>,
     entries: u32,
     bytes_by_point: BTreeMap<u64, u64>,
+    /// The part of `bytes_by_point` that clients have deleted or overwritten.
+    deleted_by_point: BTreeMap<u64, u64>,
 }
 
 #[derive(Default)]
@@ -55,7 +61,10 @@ impl Worker<Background> for RetainedBlocks {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let inputs = (node.blocks.store.retained_changes(), background.recovery.point_ids());
-        if node.rows.plane().is_err() || self.finished.lock().as_ref() == Some(&inputs) {
+        if node.rows.plane().is_err()
+            || !node.blocks.store.is_counted()
+            || self.finished.lock().as_ref() == Some(&inputs)
+        {
             return Ok(Next::After(POLL_INTERVAL));
         }
         let mut pass = self.pass.lock().take().unwrap_or(Pass { inputs, ..Pass::default() });
@@ -77,9 +86,19 @@ impl Worker<Background> for RetainedBlocks {
             return Ok(Next::Again);
         }
         background.recovery.set_retained_bytes(&pass.bytes_by_point);
+        background.recovery.record_deleted_bytes(&pass.deleted_by_point);
         *self.finished.lock() = Some(pass.inputs);
         Ok(Next::After(POLL_INTERVAL + PAUSE_PER_ENTRY * pass.entries))
     }
+}
+
+/// False for a copy that a layout change has moved away, or that a smaller share has replaced.
+fn is_deleted(node: &Node, copy: &RetainedCopy) -> Result<bool, TablesError> {
+    let layout = node.control.cluster.layout();
+    let partition = layout.partition_of(&placement_hash_of_block(&copy.block));
+    Ok(layout.holds(node.id, partition)
+        && !layout.current.is_witness(node.id)
+        && !is_indexed(&*node.rows.engine, &copy.block)?)
 }
 
 /// Keeps or frees each copy. Returns false if the points are not known yet.
@@ -96,21 +115,25 @@ async fn decide(
     let decide_all = read_blocking(node, move |node| {
         let decide_one = |copy: RetainedCopy| {
             let point = points.newest_requiring(&copy);
-            (copy, point.filter(|_| !node.control.planted.has(PlantedBug::PointBlocksFreed)))
+            let point = point.filter(|_| !node.control.planted.has(PlantedBug::PointBlocksFreed));
+            Ok((copy, point, is_deleted(node, &copy)?))
         };
-        Ok(copies.into_iter().map(decide_one).collect::<Vec<_>>())
+        copies.into_iter().map(decide_one).collect::<Result<Vec<_>, _>>()
     });
     let mut decided = decide_all.await?;
     pass.entries = pass.entries.saturating_add(decided.len() as u32);
-    for (copy, point) in &decided {
+    for (copy, point, is_deleted) in &decided {
+        if let Some(point) = point.filter(|_| *is_deleted) {
+            *pass.deleted_by_point.entry(point).or_default() += u64::from(copy.location.len);
+        }
         match point {
             Some(point) => *pass.bytes_by_point.entry(*point).or_default() += u64::from(copy.location.len),
             None => report.count(1, copy.location.len.into()),
         }
     }
-    decided.retain(|(copy, point)| point.is_none() || *point != copy.point);
-    let changes =
-        stream::iter(decided).map(|(copy, point)| block_copies::keep_or_free(background, copy, point, &ids));
+    decided.retain(|(copy, point, _)| point.is_none() || *point != copy.point);
+    let changes = stream::iter(decided)
+        .map(|(copy, point, _)| block_copies::keep_or_free(background, copy, point, &ids));
     changes.buffer_unordered(PARALLEL).try_collect::<()>().await?;
     Ok(true)
 }

@@ -89,6 +89,7 @@ impl Worker<Background> for LayoutDriver {
             if let Some(wait) = self.yield_to_clone(node, incarnation) {
                 return Ok(Next::After(wait));
             }
+            background.recovery.record_rollback(incarnation);
             missing_disk::mark_all_lost(node, incarnation.saturating_add(1)).await?;
         }
         publish_synced(node);

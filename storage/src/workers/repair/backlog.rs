@@ -21,8 +21,8 @@ use std::time::Duration;
 /// A block that this node never had counts as stuck only after this many failed fetches, about 10 s, because a reference can arrive before its
 /// block.
 const STUCK_AFTER: u32 = 4;
-/// The most failed blocks that are examined, because a report must be quick.
-const MAX_EXAMINED: usize = 10_000;
+/// The most blocks that are examined, because a report must be quick.
+pub(super) const MAX_EXAMINED: usize = 10_000;
 
 /// What the node still has to fetch; `None` if nothing. Blocks its thread.
 pub fn to_fetch(
@@ -92,7 +92,7 @@ pub fn incomplete_partitions(
 
 /// Why a node has less than its share of a referenced block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum MissingReason {
+pub(super) enum MissingReason {
     /// It has an index entry on a disk that cannot be read.
     Unreadable,
     Unfetched,
@@ -100,7 +100,7 @@ enum MissingReason {
 
 /// Why a needed block is missing, or `None` if it is not. An index lookup alone cannot tell: the index keeps the entries of a failed disk, and a
 /// metadata-only (witness) node has no entry for most blocks by design.
-fn missing_reason(
+pub(super) fn missing_reason(
     node: &Node,
     layout: &ActiveLayout,
     view: &dyn View,

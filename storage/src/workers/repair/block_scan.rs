@@ -1,5 +1,5 @@
 //! The "block scan" worker: compares references, the block index and the disks, and queues the differences for the resync worker. Its
-//! only direct change is to remove block files that have no index entry.
+//! only direct changes are to remove block files that have no index entry, and index entries that have no data.
 //!
 //! It makes three passes, none of which reads block contents. They check that every live reference in a partition of this node has an
 //! index entry with an existing, readable location, that every index entry has a live reference, and that every file of a large block
@@ -17,7 +17,7 @@ use crate::rounds::{self, BLOCK_SCAN, Round};
 use crate::tables::digest::Digest;
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
-use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
+use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed, verify_all};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
@@ -54,6 +54,12 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
 pub(crate) fn has_unqueued_losses(node: &Node) -> Result<bool, MetaError> {
     let readable = node.blocks.store.readable_disks();
     Ok(rounds::stored(&*node.rows.engine, NAME)?.disks.keys().any(|disk| !readable.contains(disk)))
+}
+
+/// Whether files may be missing whose blocks are not all queued yet.
+pub(super) fn has_unscanned_losses(background: &Background) -> bool {
+    let store = &background.node.blocks.store;
+    !store.is_counted() || store.file_losses() != *background.block_work.scanned_losses.lock()
 }
 
 /// The values in [`Round::disks`]. A lost disk stays in that map until the first pass has queued its blocks.
@@ -212,10 +218,17 @@ impl BlockScan {
         from: Vec<u8>,
     ) -> Result<StepResult, WorkerError> {
         let node = &background.node;
-        let (page, missing, excess) =
+        let (page, Differences { missing, absent, excess }) =
             read_blocking(node, move |node| read_references(node, &digest, from)).await?;
         background.trim_blocks(&excess).await?;
         let found = queue_for_resync(background, missing).await?;
+        verify_all(background, absent).await?;
+        if found > 0 {
+            background.sync.record_old_blocks(node.env.now());
+        }
+        if page.next_key.is_none() {
+            *background.block_work.scanned_losses.lock() = *self.file_losses.lock();
+        }
         Ok((Some(page.next(REFERENCES, INDEX)), page.examined, found))
     }
 
@@ -309,12 +322,17 @@ impl Page {
     }
 }
 
-/// Reads a page of references. Also returns the live blocks for which this node lacks its share, and those for which it exceeds its share.
-fn read_references(
-    node: &Node,
-    digest: &Digest,
-    from: Vec<u8>,
-) -> Result<(Page, Vec<Hash>, Vec<Hash>), TablesError> {
+/// The live blocks of a page of which this node does not have exactly its share.
+#[derive(Default)]
+struct Differences {
+    missing: Vec<Hash>,
+    /// The `missing` blocks that have an index entry, but no data there.
+    absent: Vec<(Hash, Location)>,
+    excess: Vec<Hash>,
+}
+
+/// Reads a page of references.
+fn read_references(node: &Node, digest: &Digest, from: Vec<u8>) -> Result<(Page, Differences), TablesError> {
     let view = node.rows.engine.snapshot();
     let layout = node.control.cluster.layout();
     let (mut page, mut blocks) = (Page::default(), Vec::new());
@@ -330,20 +348,21 @@ fn read_references(
             blocks.push(block);
         }
     })?;
-    let (mut missing, mut excess) = (Vec::new(), Vec::new());
+    let mut found = Differences::default();
     for block in blocks {
         if !layout.holds(node.id, layout.partition_of(&placement_hash_of_block(&block))) {
             continue;
         }
         let holding = node.holding(&layout, &*view, &block)?;
-        let is_missing = |location| !is_on_disk(node, &block, &location);
-        if holding.needs_fetch() || holding.location.is_some_and(is_missing) {
-            missing.push(block);
+        let absent = holding.location.filter(|location| !is_on_disk(node, &block, location));
+        if holding.needs_fetch() || absent.is_some() {
+            found.missing.push(block);
+            found.absent.extend(absent.map(|location| (block, location)));
         } else if holding.is_excess() {
-            excess.push(block);
+            found.excess.push(block);
         }
     }
-    Ok((page, missing, excess))
+    Ok((page, found))
 }
 
 /// The number of files in one directory of a disk, and the blocks among them without an index entry.
@@ -366,6 +385,6 @@ async fn unindexed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, 
 }
 
 /// Whether the disk has data at `location`. True if the disk cannot be checked now, because disk failures are handled elsewhere.
-fn is_on_disk(node: &Node, block: &Hash, location: &Location) -> bool {
+pub(super) fn is_on_disk(node: &Node, block: &Hash, location: &Location) -> bool {
     node.blocks.store.is_present(block, location).unwrap_or(true)
 }

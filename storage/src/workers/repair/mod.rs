@@ -11,6 +11,7 @@ pub mod backlog;
 pub mod block_scan;
 mod copy_digest;
 pub(crate) mod former_members;
+pub(crate) mod lag;
 pub mod missing_blocks;
 pub(super) mod pull_batch;
 pub mod read_ahead;

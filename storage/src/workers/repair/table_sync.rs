@@ -8,7 +8,7 @@
 //! the worker compares only with the nodes that share a partition with this one. It keeps no connections to most of them and cannot detect
 //! their outages directly, so it also compares when such a node restarts or a gossip neighbour becomes reachable again.
 
-use super::backlog;
+use super::{backlog, lag};
 use crate::node::Node;
 use crate::workers::gc::rollback;
 use crate::workers::support::pull::{self, Source};
@@ -32,6 +32,8 @@ const PARALLEL: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first backoff for a peer that failed. It doubles, up to the anti-entropy interval.
 const RETRY: Duration = Duration::from_secs(2);
+/// After this many failures in a row, which take about a minute, the last comparison no longer counts as evidence.
+const MAX_FAILURES: u32 = 6;
 /// Partitions pulled in one step, from each peer.
 const PULLS_PER_STEP: usize = 8;
 
@@ -142,6 +144,21 @@ impl Peers {
         self.peers.values().any(|peer| peer.connected && !peer.is_compared)
     }
 
+    fn connected(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.values().filter(|peer| peer.connected)
+    }
+
+    /// Whether every connected peer was tried, and some comparison succeeded. One faulty peer must not make all nodes look outdated.
+    fn has_compared(&self) -> bool {
+        self.connected().all(|peer| peer.is_compared || peer.failures > 0)
+            && self.connected().map(|peer| peer.is_compared).max() != Some(false)
+    }
+
+    /// Whether the comparisons with all connected peers keep failing.
+    fn is_failing(&self) -> bool {
+        self.connected().map(|peer| peer.failures).min() >= Some(MAX_FAILURES)
+    }
+
     /// Done and total partitions of the running rounds.
     fn progress(&self) -> (usize, usize) {
         let rounds = self.peers.values().filter_map(|peer| peer.round.as_ref());
@@ -175,6 +192,8 @@ impl Worker<Background> for TableSync {
         let node = &background.node;
         let layout = node.control.cluster.layout();
         if layout.is_empty() {
+            // A node without a layout has missed nothing. Layout sync fills the partitions that it gets.
+            background.sync.set_compared(true, node.env.now());
             return Ok(Next::After(POLL_INTERVAL));
         }
         let now = node.env.now();
@@ -199,6 +218,11 @@ impl Worker<Background> for TableSync {
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             background.sync.set_comparing(peers.peers.values().any(|peer| peer.is_awaited));
+            if lag::is_isolated(node) || peers.is_failing() {
+                background.sync.set_compared(false, now);
+            } else if peers.has_compared() {
+                background.sync.set_compared(true, now);
+            }
             peers.choose(now)
         };
         if chosen.is_empty() {

@@ -32,6 +32,8 @@ pub struct BlockWork {
     resync_errors: Mutex<BTreeMap<Hash, ResyncError>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: FetchRate,
+    /// The store's count of file losses for which the block scan has queued the missing blocks.
+    pub(crate) scanned_losses: Mutex<u64>,
     /// The backlog after the last pass over the trim queue. Only the trim fields are set.
     pub trims: Mutex<ShareStats>,
 }

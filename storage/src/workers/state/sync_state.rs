@@ -2,8 +2,10 @@
 
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
+use hayloft_proto_rpc::message::evidence::MAX_LAG;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::MutexGuard;
 
 #[derive(Default)]
@@ -19,6 +21,10 @@ pub struct SyncState {
     is_catching_up: AtomicBool,
     /// The node accepts writes again, and lacks rows or blocks that it has refused.
     pub(crate) has_missed_writes: AtomicBool,
+    /// The rows have been compared with a peer's since the node started, or was last isolated.
+    is_compared: AtomicBool,
+    /// When blocks were last queued that may have been written long before.
+    old_blocks_at: parking_lot::Mutex<Option<Duration>>,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.
     stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
 }
@@ -51,6 +57,27 @@ impl SyncState {
 
     pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+    }
+
+    pub(crate) fn needs_comparison(&self) -> bool {
+        !self.is_compared.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_compared(&self, is_compared: bool, now: Duration) {
+        if is_compared && self.needs_comparison() {
+            self.record_old_blocks(now);
+        }
+        self.is_compared.store(is_compared, Ordering::SeqCst);
+    }
+
+    /// Records that the blocks queued so far may be of any age.
+    pub(crate) fn record_old_blocks(&self, now: Duration) {
+        *self.old_blocks_at.lock() = Some(now);
+    }
+
+    /// How long a missing block may have been queued, and still be part of the normal lag behind recent writes.
+    pub(crate) fn allowed_lag(&self, now: Duration) -> Duration {
+        self.old_blocks_at.lock().map_or(MAX_LAG, |at| now.saturating_sub(at).min(MAX_LAG))
     }
 
     /// Requests a full recount.

@@ -309,6 +309,21 @@ pub(crate) async fn verify(
     }
 }
 
+/// As [`verify`], for copies whose files seem to be missing or too short.
+pub(crate) async fn verify_all(
+    background: &Arc<Background>,
+    copies: Vec<(Hash, Location)>,
+) -> Result<(), WorkerError> {
+    // Concurrently, so that one sync covers many.
+    for batch in copies.chunks(32) {
+        futures::future::try_join_all(
+            batch.iter().map(|(block, location)| verify(background, *block, location)),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
 /// The indexed and retained copies in one segment. Reads the whole index, a page at a time.
 pub(crate) async fn entries_in_segment(
     node: &Arc<Node>,
@@ -365,9 +380,11 @@ async fn discard_locked(
             }
         }
         background.check_blocks(&[block]).await?;
+        background.sync.record_old_blocks(node.env.now());
         commit.submit(remove.clone()).await?;
     } else {
         tracing::error!(%block, error = %cause, "a block that this node kept for its recovery points is lost");
+        background.recovery.record_lost_block(block, *location).await;
     }
     // Removing the index entry may have turned the copy into a retained one. Remove that too, because a corrupt copy is useless to a recovery
     // point.

@@ -27,6 +27,7 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 const LOST_BLOCK: &str = "block without a good copy on any node";
 const LOST_REFERENCE: &str = "version without its reference";
 const MISSING_BLOCK: &str = "missing block";
+const CATCHING_UP: &str = "node that is catching up";
 const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 const LOSS_LIST_TRUNCATED: &str = "block whose object does not fit in the list";
 const REPLICAS_DIFFER: &str = "replicas differ";
@@ -145,6 +146,9 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let mut report = report(json, text, &responses.error);
         if problem_count > 0 && report.refusal.is_none() {
             report.refusal = Some(format!("verification found {}", counted(problem_count, "problem")));
+        }
+        if is_catching_up(&responses) {
+            report.refusal.get_or_insert_with(|| "the verification is incomplete".to_owned());
         }
         return Ok(report);
     }
@@ -286,6 +290,10 @@ fn pending_items(findings: &Verification) -> u64 {
     findings.pending.iter().filter(|(kind, _)| *kind != DEAD_BYTES).map(|(_, count)| count).sum()
 }
 
+fn is_catching_up(responses: &PerNode<Verification>) -> bool {
+    responses.success.values().any(|findings| findings.pending.contains_key(CATCHING_UP))
+}
+
 fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
     let (nodes, unresponsive) = (responses.success.len() as u64, responses.error.len() as u64);
     if problem_count > 0 {
@@ -317,10 +325,15 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
             counted(nodes, "other")
         );
     }
+    if is_catching_up(responses) {
+        return "INCOMPLETE: some rows or blocks of a node are still being fetched. Remove no disk or node. `hayloft status` shows the \
+                progress; verify again afterwards.\n"
+            .to_owned();
+    }
     let is_pending = responses.success.values().any(|findings| !findings.pending.is_empty());
     let is_fetching = responses.success.values().any(|findings| findings.pending.contains_key(MISSING_BLOCK));
     let pending = if is_fetching {
-        " Some copies are still being fetched: remove no disk or node until no missing block is pending."
+        " Some copies were being fetched meanwhile: remove no disk or node until no missing block is pending."
     } else if is_pending {
         " Pending work is done in the background."
     } else {
@@ -433,6 +446,13 @@ mod tests {
         assert_eq!(count_problems(&responses), 0);
         let table = findings_table(&responses);
         assert!(table.split_whitespace().rev().take(2).eq(["0", "0"]), "{table}");
+    }
+
+    #[test]
+    fn a_node_that_is_catching_up_leaves_a_verification_incomplete() {
+        let pending = [(CATCHING_UP.to_owned(), 1)].into();
+        let success = [(NodeId([1; 32]), Verification { pending, ..Verification::default() })].into();
+        assert!(verdict(&PerNode { success, error: BTreeMap::new() }, 0).starts_with("INCOMPLETE"));
     }
 
     #[test]

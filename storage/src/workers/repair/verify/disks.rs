@@ -1,18 +1,68 @@
 //! The local checks of blocks: compares the index with the references and the disks, and counts queued work.
 
 use super::digests::Digests;
-use crate::blocks::{Location, ScanDepth, ScanItem, SegmentUsage};
+use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem, SegmentUsage};
+use crate::data_disks::{COPY_SPACES, decode_copy};
 use crate::meta::{KeyRange, Space};
 use crate::node::{Node, copy_at};
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
-use crate::workers::WorkerError;
+use crate::workers::repair::block_scan::is_on_disk;
+use crate::workers::repair::lag;
 use crate::workers::state::findings::{StepFindings, UNREFERENCED_BLOCK};
+use crate::workers::support::block_copies::verify_all;
+use crate::workers::{Background, WorkerError};
 use hayloft_common::hash::Hash;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Index entries read at once.
 const PAGE: usize = 4096;
+
+/// Discards the copies whose files were deleted or truncated, so that the other checks see their blocks as missing.
+pub(super) async fn discard_absent(background: &Arc<Background>) -> Result<(), WorkerError> {
+    // The highest offset that was found in each segment. Lower ones need no lookup, so each segment is opened only a few times.
+    let mut confirmed = BTreeMap::new();
+    for space in COPY_SPACES {
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let page = background.node.blocking(move |node| {
+                let (keys, mut copies) = (KeyRange { from, to: None }, Vec::new());
+                let next = node.rows.engine.scan_page(space, &keys, PAGE, &mut |key, value| {
+                    copies.extend(decode_copy(space, key, value));
+                })?;
+                copies.retain(|(block, location)| match location.place {
+                    DiskAddress::Plain => !is_on_disk(node, block, location),
+                    DiskAddress::Packed { segment, offset } => {
+                        let highest = confirmed.entry((location.disk, segment)).or_insert(None);
+                        if *highest < Some(offset) && is_on_disk(node, block, location) {
+                            *highest = Some(offset);
+                        }
+                        *highest < Some(offset)
+                    }
+                });
+                Ok((confirmed, copies, next))
+            });
+            let absent;
+            (confirmed, absent, next) = page.await?;
+            verify_all(background, absent).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The node must have caught up. Until then, the absence of problems proves little.
+pub(super) async fn completeness(
+    background: &Arc<Background>,
+    found: &mut StepFindings,
+) -> Result<(), WorkerError> {
+    let (shared, control) = (background.clone(), &background.node.control);
+    let is_current = background.node.blocking(move |_| Ok(lag::is_current(&shared)?)).await?;
+    if control.cluster.layout().has_role(control.id) && !(is_current && control.not_serving().is_empty()) {
+        found.pending("node that is catching up");
+    }
+    Ok(())
+}
 
 /// Every block in the index must have a live reference.
 pub(super) async fn index(

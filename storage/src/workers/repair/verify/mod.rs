@@ -1,5 +1,5 @@
 //! The "verify" worker: a consistency check of everything on this node. It reports rows, references and blocks that are
-//! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings. It deletes nothing. It queues the rebuild of a
+//! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings. It deletes no data. It queues the rebuild of a
 //! stale leaf index, and writes the missing references of live versions again.
 //!
 //! A finding is *pending* if queued work will resolve it, and a *problem* otherwise. Concurrent writes can cause transient mismatches, so
@@ -66,7 +66,7 @@ impl Verify {
     /// Returns the round's digests, and computes them in its first step.
     async fn digests(
         &self,
-        background: &Background,
+        background: &Arc<Background>,
         cursor: &Cursor,
         report: &Report,
     ) -> Result<Arc<Digests>, WorkerError> {
@@ -74,6 +74,7 @@ impl Verify {
             return Ok(digests);
         }
         report.progress(0, cursor.partitions.len() as u64 + 1);
+        disks::discard_absent(background).await?;
         // Wait for anti-entropy first, because digests read a single replica instead of a quorum.
         let (node, deadline) = (&background.node, background.node.env.now() + COMPARE_TIMEOUT);
         while !cursor.partitions.is_empty()
@@ -149,6 +150,7 @@ impl Worker<Background> for Verify {
             disks::index(node, &digests, &mut found).await?;
             disks::files(node, &mut found).await?;
             disks::queue(node, &mut found).await?;
+            disks::completeness(background, &mut found).await?;
             None
         };
         if cursor.scope == Scope::PersistentDamage {

@@ -1,0 +1,47 @@
+//! What a storage node has found out about its own data, for the cluster's health.
+
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// A node counts as a copy while every block that it lacks was written less than this long ago.
+pub const MAX_LAG: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evidence {
+    /// The node has compared its rows with its peers since its last outage, and lacks no block older than [`MAX_LAG`].
+    pub is_current: bool,
+    pub failing_workers: Vec<String>,
+    /// The IDs of the recovery points that cannot be read completely.
+    pub damaged_points: Vec<u64>,
+    pub restore: Option<Restore>,
+    pub mass_deletion: Option<MassDeletion>,
+}
+
+/// A node without other replicas has continued from an earlier state of its metadata, so later writes may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// Distinguishes it from the node's other restores.
+    pub id: u64,
+    /// The time of the state, if it is known.
+    pub state_ms: Option<u64>,
+    /// The database was older than the node's last known state. False if it was empty, or an operator's snapshot.
+    pub is_rollback: bool,
+}
+
+/// A large part of a node's data was deleted or overwritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MassDeletion {
+    pub bytes: u64,
+    /// The node's data before the deletion.
+    pub total_bytes: u64,
+    /// Distinguishes it from the node's other deletions.
+    pub id: u64,
+}
+
+impl MassDeletion {
+    /// `None` unless `bytes` is at least 100 MB and a quarter of the data. The Prometheus alert `HayloftMassDeletion` has the same thresholds.
+    pub fn of(id: u64, bytes: u64, remaining_bytes: u64) -> Option<Self> {
+        let total_bytes = remaining_bytes.saturating_add(bytes);
+        (bytes >= (total_bytes / 4).max(100_000_000)).then_some(Self { bytes, total_bytes, id })
+    }
+}

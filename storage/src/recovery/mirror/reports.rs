@@ -1,0 +1,83 @@
+//! Keeps the record of incidents up to date while the node runs. It is saved with the next state.
+
+use super::{Inner, Mirror};
+use crate::blocks::{Location, RetainedCopy};
+use crate::recovery::incidents::Incidents;
+use hayloft_common::hash::Hash;
+use hayloft_proto_rpc::message::evidence::{Evidence, Restore};
+use std::collections::BTreeMap;
+
+impl Mirror {
+    /// The incidents, as part of the node's report.
+    pub(crate) fn incidents(&self) -> Evidence {
+        let incidents = &self.inner.lock().incidents;
+        Evidence {
+            damaged_points: incidents.damaged_points.iter().copied().collect(),
+            restore: incidents.restore,
+            mass_deletion: incidents.deletion.map(|(deletion, _)| deletion),
+            ..Evidence::default()
+        }
+    }
+
+    /// Records a rollback that was found while the node runs, unless other replicas will repair it.
+    pub(crate) fn record_rollback(&self, incarnation: u64) {
+        if self.node.control.cluster.layout().read_layout().parameters.replication_factor == 1 {
+            let restore = Restore { id: incarnation, state_ms: None, is_rollback: true };
+            self.record(&mut self.inner.lock(), |incidents| incidents.restore = Some(restore));
+        }
+    }
+
+    /// Looks for a mass deletion. `by_point` has the deleted bytes that each point retains, by its sequence number.
+    pub(crate) fn record_deleted_bytes(&self, by_point: &BTreeMap<u64, u64>) {
+        let (status, remaining) = (self.status(), self.node.blocks.store.live_bytes());
+        let inner = &mut *self.inner.lock();
+        let recent: Vec<(u64, u64)> = inner
+            .schedule
+            .points
+            .iter()
+            .filter(|point| status.recent_points().any(|recent| recent.id == point.id))
+            .filter_map(|point| Some((*by_point.get(&point.sequence)?, point.id)))
+            .collect();
+        let regular = inner.history.regular_churn(self.node.env.wall_millis(), &status);
+        let bytes = recent.iter().map(|(bytes, _)| bytes).sum::<u64>().saturating_sub(regular);
+        let (_, point) = recent.into_iter().max().unwrap_or_default();
+        self.record(inner, |incidents| incidents.observe_deletions(point, bytes, remaining));
+    }
+
+    /// Marks the points that need a retained block, which is lost, as damaged.
+    pub(crate) async fn record_lost_block(&self, block: Hash, location: Location) {
+        let Some(mut points) = self.points().await else { return };
+        let copy = RetainedCopy { block, location, point: None };
+        let found = self.node.env.run_blocking(move || points.requiring(&copy).collect::<Vec<_>>());
+        let Ok(sequences) = found.await else { return };
+        let inner = &mut *self.inner.lock();
+        let points = inner.schedule.points.iter().filter(|point| sequences.contains(&point.sequence));
+        let ids: Vec<u64> = points.map(|point| point.id).collect();
+        self.record(inner, |incidents| incidents.damaged_points.extend(ids));
+    }
+
+    /// Marks the points of which no disk has an intact copy as damaged. If that includes the newest, a new daily point becomes due.
+    pub(super) fn update_incidents(&self, inner: &mut Inner) {
+        let ids: Vec<u64> = inner.schedule.points.iter().map(|point| point.id).collect();
+        let is_damaged = |id: &u64| {
+            let copies = inner.disks.values().filter_map(|disk| disk.copy()?.is_damaged(*id));
+            copies.reduce(|all, next| all && next) == Some(true)
+        };
+        let damaged: Vec<u64> = ids.iter().copied().filter(is_damaged).collect();
+        self.record(inner, |incidents| {
+            incidents.damaged_points.extend(damaged);
+            incidents.retain_points(|id| ids.contains(&id));
+        });
+        if ids.last().is_some_and(|id| inner.incidents.damaged_points.contains(id)) {
+            inner.schedule.last_daily = None;
+        }
+    }
+
+    fn record(&self, inner: &mut Inner, change: impl FnOnce(&mut Incidents)) {
+        let before = inner.incidents.clone();
+        change(&mut inner.incidents);
+        if inner.incidents != before {
+            inner.changed_at.get_or_insert(self.node.env.now());
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Decides whether this node can show that it is a current copy of its partitions (`common/docs/data-safety.md`, "Health from evidence").
+
+use super::backlog::{MAX_EXAMINED, missing_reason};
+use super::block_scan;
+use crate::meta::{Direction, Space, Step};
+use crate::node::Node;
+use crate::tables::queue::{Entry, Kind, Work};
+use crate::tables::{TablesError, try_scan};
+use crate::workers::Background;
+use hayloft_common::codec;
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::Layout;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::{StorageClass, placement_hash_of_block};
+
+/// Whether the node has compared its rows since its last outage, and lacks only recently written blocks. Blocks its thread.
+pub(crate) fn is_current(background: &Background) -> Result<bool, TablesError> {
+    let node = &background.node;
+    if node.control.planted.has(PlantedBug::LagIgnored) {
+        return Ok(true);
+    }
+    // The queue is read last, because the comparison and the scan add to it before they end. An isolated node cannot compare, and its
+    // isolation is reported instead.
+    let may_lack_rows = background.sync.needs_comparison() && !is_isolated(node);
+    Ok(!may_lack_rows && !block_scan::has_unscanned_losses(background) && !lacks_old_block(background)?)
+}
+
+/// Whether most other storage nodes are out of reach, so that they may be taking writes without this one.
+pub(super) fn is_isolated(node: &Node) -> bool {
+    let cluster = &node.control.cluster;
+    let mut others = cluster.layout().storage_nodes();
+    others.retain(|id| *id != node.id);
+    2 * others.iter().filter(|id| cluster.pool().peer_stats(**id).connected).count() < others.len()
+}
+
+fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
+    let (node, lost) = (&background.node, background.block_work.lost());
+    let max_age_ms = background.sync.allowed_lag(node.env.now()).as_millis() as u64;
+    let (layout, view) = (node.control.cluster.layout(), node.rows.engine.snapshot());
+    let (now_ms, mut examined, mut is_found) = (node.env.wall_millis(), 0, false);
+    // A layout change gives the node blocks to fetch, on which reads do not rely yet.
+    let is_served = |block: &Hash| {
+        let (read, partition) = (layout.read_layout(), layout.partition_of(&placement_hash_of_block(block)));
+        let share = |layout: &Layout| layout.share(node.id, partition, StorageClass::Coded);
+        read.nodes_of(partition).is_ok_and(|nodes| nodes.contains(&node.id))
+            && share(read).covers(share(&layout.current))
+    };
+    try_scan(&*view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |_, value| {
+        // The resync worker repairs damaged entries. A block that no node has is reported as lost, and is no lag.
+        if let Ok(Entry { queued_ms, work: Work::CheckBlock { block } }) = codec::decode(value)
+            && now_ms.abs_diff(queued_ms) >= max_age_ms
+            && !lost.contains(&block)
+            && is_served(&block)
+        {
+            is_found = missing_reason(node, &layout, &*view, &block)?.is_some();
+        }
+        examined += 1;
+        Ok(if is_found || examined == MAX_EXAMINED { Step::Stop } else { Step::Next })
+    })?;
+    Ok(is_found)
+}
