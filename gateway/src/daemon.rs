@@ -86,7 +86,7 @@ pub struct Core {
     pub gateway: Arc<Gateway>,
     pub membership: Arc<Membership>,
     pub resealer: Arc<Resealer>,
-    offline: Arc<Offline>,
+    pub offline: Arc<Offline>,
     /// The ports count their requests here, and background work yields to them.
     traffic: Arc<Traffic>,
 }
@@ -97,12 +97,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts the layers below the ports: transport, gossip, the data layer and the jobs that apply layout changes and re-encrypt
 /// metadata rows (resealing).
 pub fn start(parts: Parts) -> Core {
+    start_with(parts, DEFAULT_PARTITION_BITS, with_cluster_time)
+}
+
+/// As [`start`], for the simulator. Its first layout has few partitions, and it keeps the host's clock, which tests the order of writes harder.
+pub fn start_with(parts: Parts, partition_bits: u8, with_clock: fn(Env, Arc<Membership>) -> Env) -> Core {
     let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
     let member = Member::with_trust(trust, Role::Gateway);
     let pool = Arc::new(Pool::new(env.clone(), secure, member, rpc));
     let parameters =
         Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
+    let empty = ActiveLayout::empty(parameters, partition_bits);
     let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
     let membership = Membership::new(cluster.clone(), None, storage_peers, StagedChanges::default());
     membership.start();
@@ -110,7 +115,7 @@ pub fn start(parts: Parts) -> Core {
     let hybrid_clock = HybridClock::new(env.clone());
     env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::new(cluster.clone(), &domain));
-    let env = with_cluster_time(env, membership.clone());
+    let env = with_clock(env, membership.clone());
     let (planted_bugs, traffic) = (domain.planted, Arc::<Traffic>::default());
     let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));
     let gateway = Gateway::with_clock(env.clone(), hybrid_clock, store, domain.clone());

@@ -58,6 +58,9 @@ enum Command {
     /// Check that the simulator gives the same log for the same seed.
     #[cfg(feature = "sim")]
     Meta(sim::MetaArgs),
+    /// Measure the simulator: print the share of random seeds that find each planted bug.
+    #[cfg(feature = "sim")]
+    Bugs(sim::BugsArgs),
 }
 
 /// Runs a test that starts processes. SIGINT and SIGTERM abort the test, which stops them.
@@ -97,6 +100,8 @@ fn run(command: Command) -> Result<()> {
         Command::Scale(args) => sim::run_scale(&args),
         #[cfg(feature = "sim")]
         Command::Meta(args) => sim::run_meta(&args),
+        #[cfg(feature = "sim")]
+        Command::Bugs(args) => sim::run_bugs(&args),
     }
 }
 

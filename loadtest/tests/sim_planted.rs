@@ -7,8 +7,7 @@ use hayloft_loadtest::sim::{Bug, Options, Redundancy, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `sim/src` find, because random runs seldom do.
-const SCRIPTED: [Bug; 24] = [
-    Bug::NoFsync,
+const SCRIPTED: [Bug; 23] = [
     Bug::SkipEpochCheck,
     Bug::OnlyRowsCount,
     Bug::NoScanAfterForce,
@@ -69,6 +68,9 @@ macro_rules! planted {
 
 planted! {
     dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
+    no_fsync: NoFsync, tiny(), "after a power cut";
+    older_database: OlderDatabaseTrusted, tiny(), "after OlderDatabase";
+    false_health: LagIgnored, tiny(), "as a copy, but it lacks";
     early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
     read_of_refused_write: ReadUndecided, run(13, None), "which was refused";

@@ -76,8 +76,8 @@ fn versions(seed: u64) {
 
 /// With clients that use K2V, too.
 fn items(seed: u64) {
-    let options = Options { k2v: true, ..options(seed) };
-    passes(options, &["k2v insert: ok", "k2v read: ok", "k2v follow: ok"]);
+    let options = Options { k2v: true, api: true, ..options(seed) };
+    passes(options, &["s3 GET: ok", "k2v GET: ok", "k2v insert: ok", "k2v read: ok", "k2v follow: ok"]);
 }
 
 #[test]

@@ -12,12 +12,9 @@ use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::with_cluster_time;
 use hayloft_gateway::data::Gateway;
 use hayloft_gateway::data::store::cluster::ClusterStore;
-use hayloft_gateway::http::body::RequestBody;
-use hayloft_gateway::http::server::{Handler as _, RequestInfo, Slot};
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_planted::PlantedBugs;
 use hayloft_proto::admin::{Endpoint, ErrorBody};
-use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -69,21 +66,12 @@ async fn send_request<T: DeserializeOwned>(
     (endpoint, query): (Endpoint, &str),
     body: &Value,
 ) -> anyhow::Result<Result<T, AdminFailure>> {
-    let body: RequestBody = Box::pin(futures::stream::iter([Ok(Bytes::from(body.to_string()))]));
     let request = http::Request::builder()
         .method(endpoint.method())
         .uri(format!("/v2/{}?{query}", endpoint.name()))
         .header(http::header::AUTHORIZATION, format!("Bearer {TOKEN}"))
-        .body(body)?;
-    let info = RequestInfo {
-        id: String::new(),
-        peer: String::new(),
-        tls: false,
-        tls_version: None,
-        slot: Slot::default(),
-    };
-    let (head, body) = admin.handle(request, info).await.into_parts();
-    let bytes = body.collect().await?.to_bytes();
+        .body(Bytes::from(body.to_string()))?;
+    let (head, bytes) = super::api::handle(&admin, request).await?.into_parts();
     Ok(if head.status.is_success() {
         Ok(serde_json::from_slice(&bytes)?)
     } else {

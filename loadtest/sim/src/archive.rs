@@ -138,7 +138,7 @@ impl BucketClient {
 #[derive(Clone)]
 pub(super) struct Version {
     key: String,
-    content: ContentSpec,
+    pub(super) content: ContentSpec,
     put: PutDone,
 }
 

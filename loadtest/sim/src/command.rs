@@ -19,8 +19,8 @@ use std::time::Duration;
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// Name prefixes of the counters that count simulator events instead of client requests. These counters show whether a feature was exercised.
-const EVENT_PREFIXES: [&str; 7] =
-    ["space: ", "lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
+const EVENT_PREFIXES: [&str; 8] =
+    ["trial: ", "space: ", "lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
     EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
@@ -62,6 +62,9 @@ pub struct SimArgs {
     /// Let clients use K2V, too; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     k2v: Option<bool>,
+    /// Let a client send S3 and K2V requests through the API layer; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    api: Option<bool>,
     /// How the first layout stores blocks; drawn from the seed if not given.
     #[arg(long)]
     redundancy: Option<Redundancy>,
@@ -84,7 +87,7 @@ pub struct SimArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     points: Option<bool>,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "copies", "fill", "accidents", "archive", "commands", "points", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "api", "redundancy", "copies", "fill", "accidents", "archive", "commands", "points", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -129,7 +132,7 @@ pub struct MetaArgs {
     seconds: Option<u64>,
 }
 
-fn parse_range(text: &str) -> Result<(u64, u64), String> {
+pub(super) fn parse_range(text: &str) -> Result<(u64, u64), String> {
     let (from, to) = text.split_once("..").ok_or("write a range as A..B")?;
     let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
     let (from, to) = (number(from)?, number(to)?);
@@ -139,14 +142,18 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let (nodes, echo) = (self.nodes.map(usize::from), self.verbose > 0);
-        let draws_features = self.bug.is_none() && !self.shares && !self.large;
-        let drawn = if draws_features { Options::drawn(seed) } else { Options::default() };
+        let drawn = match self.bug {
+            _ if self.shares || self.large => Options::default(),
+            Some(bug) => Options::exposing(bug, seed),
+            None => Options::drawn(seed),
+        };
         Options {
             seed,
             nodes,
-            seconds: self.seconds,
+            seconds: self.seconds.or(drawn.seconds),
             bug: self.bug,
             workload: self.workload.or(drawn.workload),
+            api: self.api.unwrap_or(drawn.api),
             k2v: self.k2v.unwrap_or(drawn.k2v),
             redundancy: self.redundancy.unwrap_or(drawn.redundancy),
             accidents: self.accidents.unwrap_or(drawn.accidents),
@@ -332,7 +339,8 @@ impl SharedState<'_> {
 pub fn run_meta(args: &MetaArgs) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     for seed in args.seeds.0..args.seeds.1 {
-        let options = Options { seconds: args.seconds, ..Options::drawn(seed) };
+        let drawn = Options::drawn(seed);
+        let options = Options { seconds: args.seconds.or(drawn.seconds), ..drawn };
         let local_hash = meta::in_one_process(&options)?;
         let child_hash = meta::in_two_processes(&program, &options)?;
         if local_hash != child_hash {

@@ -37,10 +37,11 @@ impl ContentSpec {
     }
 
     pub(super) fn metadata(&self) -> ObjectMetadata {
-        ObjectMetadata::from_headers(vec![(
-            CONTENT_HEADER.into(),
-            format!("{} {} {}", self.generation, self.origin.1, self.origin.0),
-        )])
+        ObjectMetadata::from_headers(vec![(CONTENT_HEADER.into(), self.header())])
+    }
+
+    pub(super) fn header(&self) -> String {
+        format!("{} {} {}", self.generation, self.origin.1, self.origin.0)
     }
 
     /// The generation that the metadata names.
@@ -53,7 +54,10 @@ impl ContentSpec {
     }
 
     pub(super) fn from_metadata(metadata: &ObjectMetadata, len: u64) -> Option<Self> {
-        let text = metadata.header(CONTENT_HEADER)?;
+        Self::from_header(metadata.header(CONTENT_HEADER)?, len)
+    }
+
+    pub(super) fn from_header(text: &str, len: u64) -> Option<Self> {
         let mut words = text.splitn(3, ' ');
         let generation = words.next()?.parse().ok()?;
         let origin = words.next()?.parse().ok()?;

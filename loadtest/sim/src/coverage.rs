@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 /// The number of seeds sampled to find out which feature pairs can occur at all.
 const SAMPLE_SEEDS: u64 = 5_000;
 
+/// Long enough for tombstones to be collected while faults go on.
+const LONG_RUN_SECONDS: u64 = 240;
+
 type Pair = (String, String);
 
 impl Options {
@@ -18,7 +21,7 @@ impl Options {
             Workload::{Conditional, Objects, Versions},
         };
         let random = &mut rng(seed, "features");
-        Self {
+        let drawn = Self {
             seed,
             workload: Some([Objects, Objects, Conditional, Versions][random.random_range(0..4)]),
             k2v: random.random_bool(0.25),
@@ -29,8 +32,12 @@ impl Options {
             points: random.random_bool(0.5),
             copies: Some(random.random_range(1..=3)),
             fill: random.random_bool(0.3),
+            api: random.random_bool(0.4),
             ..Self::default()
-        }
+        };
+        // The other clients have no budget of requests, so a long run would be expensive.
+        let may_be_long = drawn.workload == Some(Objects) && !drawn.k2v && !drawn.archive;
+        Self { seconds: (may_be_long && random.random_bool(0.3)).then_some(LONG_RUN_SECONDS), ..drawn }
     }
 }
 
@@ -52,6 +59,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
     ];
     let switches = [
         ("k2v", options.k2v),
+        ("api", options.api),
         ("accidents", options.accidents),
         ("full disks", options.fill),
         ("archive", options.archive),

@@ -11,7 +11,7 @@ use super::log::FAULT;
 use super::net::HostId;
 use hayloft_gateway::admin::health::{Facts, Monitor, assess};
 use hayloft_gateway::data::DomainError;
-use hayloft_proto::admin::{ClusterHealth, HealthStatus};
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeState};
 use rand::RngExt as _;
 use std::time::Duration;
 
@@ -62,6 +62,37 @@ pub(super) async fn check(ctx: &SimContext) {
             "the status reported that a zone can fail, but after losing the zone of {}: {request}",
             world.name(victim)
         ));
+    }
+}
+
+/// Polls the status until it counts all of `hosts` as copies. Fails if that takes longer than any repair should.
+pub(super) async fn wait_for_nodes(
+    ctx: &SimContext,
+    hosts: &[HostId],
+    interval: Duration,
+) -> anyhow::Result<()> {
+    let world = &ctx.world;
+    let deadline = world.log.now() + world.knobs.convergence_timeout();
+    loop {
+        let health = ctx.call(0, |daemon| async move {
+            let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
+            monitor.poll_nodes().await;
+            Ok(assess(&monitor.facts()))
+        });
+        let health = health.await?;
+        let is_up = |host: &HostId| {
+            health.nodes.iter().any(|node| node.id == world.id(*host) && node.state == NodeState::Up)
+        };
+        if hosts.iter().all(is_up) {
+            return Ok(());
+        }
+        anyhow::ensure!(
+            world.log.now() < deadline,
+            "the cluster never heals: {:?} {:?}",
+            health.problems,
+            health.advice
+        );
+        tokio::time::sleep(interval).await;
     }
 }
 

@@ -16,6 +16,7 @@
 
 mod accidents;
 mod admin;
+mod api;
 mod archive;
 #[cfg(test)]
 mod bridged;
@@ -26,6 +27,7 @@ mod commands;
 mod contend;
 mod content;
 mod coverage;
+mod detection;
 mod encryption;
 mod faults;
 mod feed;
@@ -83,10 +85,12 @@ mod staged;
 mod thin_links;
 mod time_bounds;
 mod transfers;
+mod trials;
 mod workload;
 mod world;
 
 pub use command::{MetaArgs, SimArgs, run, run_meta};
+pub use detection::{BugsArgs, run_bugs};
 pub use options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Workload};
 pub use report::Report;
 pub use run::simulate;

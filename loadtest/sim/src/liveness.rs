@@ -5,7 +5,7 @@
 //! time. No request may wait for an RPC timeout.
 //!
 //! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). A run's deliberately
-//! tiny RPC limits can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
+//! tiny RPC limits can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait, up to a fixed limit.
 //!
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults affect.
 
@@ -36,7 +36,7 @@ pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) 
     let slowest = world.storage_hosts().filter(|host| !world.knobs.may_fail(*host)).map(transit).max();
     BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX)
         + world.knobs.queueing_time()
-        + slowest.unwrap_or_default()
+        + slowest.unwrap_or_default().min(BASE)
 }
 
 /// Records a violation if a request that had to be served failed or was too slow. `bytes` is its payload size.

@@ -200,6 +200,8 @@ pub struct Options {
     pub workload: Option<Workload>,
     /// Also runs clients of the K2V key-value API.
     pub k2v: bool,
+    /// A further client sends S3 and K2V requests through the API layer.
+    pub api: bool,
     pub redundancy: Redundancy,
     /// The replication factor; three if not given.
     pub copies: Option<usize>,
@@ -241,6 +243,23 @@ pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
 }
 
 impl Options {
+    /// A run with a planted bug, and the features that the bug is in. The seed draws the rest.
+    pub(super) fn exposing(bug: Bug, seed: u64) -> Self {
+        let has_fragments =
+            matches!(bug, Bug::OnlyRowsCount | Bug::NoScanAfterForce | Bug::TrimIgnoresPoints);
+        let accidents = matches!(
+            bug,
+            Bug::OnlyRowsCount
+                | Bug::NoScanAfterForce
+                | Bug::FollowsForcedLayout
+                | Bug::NoCollectionRounds
+                | Bug::TooFewClockSamples
+                | Bug::ReplicaFollowsLoss
+        );
+        let redundancy = if has_fragments { Redundancy::Coding } else { Redundancy::Copies };
+        Self { seed, bug: Some(bug), accidents, redundancy, ..Self::default() }
+    }
+
     /// The arguments of `hayloft-loadtest sim` that make this run.
     pub fn arguments(&self) -> String {
         let is_ordinary_run = !self.shares;
@@ -252,6 +271,7 @@ impl Options {
             ("bug", self.bug.as_ref().map(name_of)),
             ("workload", is_ordinary_run.then(|| name_of(&self.workload()))),
             ("k2v", flag(is_ordinary_run.then_some(self.k2v))),
+            ("api", flag(is_ordinary_run.then_some(self.api))),
             ("redundancy", is_ordinary_run.then(|| name_of(&self.redundancy))),
             ("archive", flag(is_ordinary_run.then_some(self.archive))),
             ("commands", flag(is_ordinary_run.then_some(self.commands))),

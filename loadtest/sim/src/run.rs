@@ -1,5 +1,6 @@
 //! Runs the simulation for one seed: sets up the cluster, runs clients under faults, lets the cluster recover, and verifies all data.
 
+use super::api::ApiClient;
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, SimContext};
 use super::contend::CasHistory;
@@ -13,7 +14,7 @@ use super::report::Report;
 use super::world::{HostStatus, RunningGateway, World};
 use super::{
     accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points, probe,
-    row_monitor, settle, shares, space, transfers, workload,
+    row_monitor, settle, shares, space, transfers, trials, workload,
 };
 use futures::future::OptionFuture;
 use hayloft_common::crypt;
@@ -99,18 +100,20 @@ async fn run_default_scenario(ctx: &SimContext, cas_history: &CasHistory, option
         } else {
             None
         };
-        anyhow::Ok((Consumers::start(ctx).await?, archive))
+        let api = OptionFuture::from(options.api.then(|| ApiClient::create(ctx))).await.transpose()?;
+        anyhow::Ok((Consumers::start(ctx).await?, archive, api))
     };
     let ready = Box::pin(ready).await;
-    let replica = ready.as_ref().ok().and_then(|(feed, _)| feed.as_ref()?.store());
+    let replica = ready.as_ref().ok().and_then(|(feed, ..)| feed.as_ref()?.store());
     match ready {
-        Ok((feed, archive)) => Box::pin(rounds(ctx, cas_history, options, feed, archive)).await,
+        Ok((feed, archive, api)) => Box::pin(rounds(ctx, cas_history, options, feed, archive, api)).await,
         Err(error) => ctx.world.fail_run(format!("set-up failed: {error:#}")),
     }
     ctx.counts.lock().extend(ctx.world.lies.finish());
     OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
     members::check_roles(ctx).await;
     encryption::check_run(ctx, crypt::ledger::finish());
+    Box::pin(trials::check(ctx, !options.accidents && !options.fills())).await;
     if options.fills() && ctx.world.violations().is_empty() {
         Box::pin(space::check(ctx, points.is_none())).await;
     }
@@ -199,6 +202,7 @@ async fn rounds(
     options: &Options,
     feed: Option<Consumers>,
     mut archive: Option<Archive>,
+    mut api: Option<ApiClient>,
 ) {
     let (world, k2v) = (&ctx.world, options.k2v || options.bug_needs(Needs::K2v));
     let records = keep::VersionLog::default();
@@ -244,6 +248,7 @@ async fn rounds(
             hayloft_loadtest_core::tasks::run_concurrently(&world.tester, "K2V client", k2v_clients),
             transfers::run(ctx),
             OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
+            OptionFuture::from(api.as_mut().map(|api| Box::pin(api.run(until)))),
             following,
         );
         followers = followed;
@@ -266,6 +271,7 @@ async fn rounds(
         }
         cas_history.read_all(ctx).await;
         records.check_quiescent(ctx).await;
+        OptionFuture::from(api.as_ref().map(ApiClient::check_quiescent)).await;
         if let Some(archive) = &archive {
             archive.check().await;
         }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 const CONCURRENT_READS: usize = 4;
 
-/// The hash of each version's content, by bucket, key and version.
-pub(super) type Catalog = BTreeMap<String, blake3::Hash>;
+/// The ID of each version's blocks and the hash of its content, by bucket, key and version.
+pub(super) type Catalog = BTreeMap<String, (VersionId, blake3::Hash)>;
 
 /// Lists the versions of all buckets. Skips a bucket in which a dishonest node has forged an object, because gateways refuse to list it.
 async fn list(
@@ -65,9 +65,10 @@ pub(super) async fn read(ctx: &SimContext, is_purged: impl Fn(VersionId) -> bool
     let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
     let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
         let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
+        let version = entry.version.blocks_id();
         let hash = ctx.call(0, |daemon| hash(daemon.gateway, bucket, entry)).await;
         let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;
-        Ok((name, hash))
+        Ok((name, (version, hash)))
     });
     reads.buffered(CONCURRENT_READS).try_collect().await
 }

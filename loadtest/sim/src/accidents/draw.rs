@@ -43,6 +43,20 @@ impl Accident {
     }
 }
 
+/// Whether at most one node loses data.
+pub(super) fn are_tolerated(accidents: &[Accident]) -> bool {
+    use Accident as A;
+    let mut damaged = accidents.iter().filter_map(|accident| match accident {
+        A::LoseDisks(host)
+        | A::LoseMetadata(host)
+        | A::LoseDatabase(host)
+        | A::RollBack(host)
+        | A::Clone(host) => Some(host),
+        _ => None,
+    });
+    damaged.next().is_none_or(|first| damaged.all(|host| host == first))
+}
+
 /// Generates one to three failures, each of which the operator may react to. The sequence ends with all nodes running again.
 pub(super) fn draw(world: &World) -> Vec<Accident> {
     use Accident as A;

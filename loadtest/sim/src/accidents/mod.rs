@@ -5,6 +5,7 @@
 //! - Data that was recoverable from the disks stays recoverable, unless the accident itself physically destroyed it.
 //! - If the status says "healthy", every version is listed and can be read. Only a purged version may be listed but unreadable.
 //! - A deleted object stays deleted.
+//! - If at most one node has lost data and the layout is unchanged, the cluster heals once all nodes run.
 //!
 //! In a run with a replication target, the off-site replica must keep all its objects, whatever the operator has confirmed.
 
@@ -18,16 +19,17 @@ mod tests;
 mod writer;
 
 use super::archive::{Archive, BucketClient, YEAR};
-use super::clients::SimContext;
+use super::clients::{Failure, SimContext};
 use super::commands::Command;
 use super::feed::OtherStore;
 use super::log::FAULT;
 use super::net::HostId;
 use super::operator;
-use super::world::{Image, World};
+use super::world::{HostStatus, Image, World};
 use catalog::Catalog;
 use draw::Accident;
 use futures::future::OptionFuture;
+use hayloft_gateway::data::DomainError;
 use hayloft_proto::admin::{HealthStatus, RepairType, ScrubCommand};
 use inventory::Inventory;
 use recovery::{Confirmed, Operator, force_new_cluster};
@@ -78,6 +80,8 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
         .await
         .map_err(|problem| anyhow::anyhow!("before any accident, {problem}"))?;
     sleep(REACTION_TIME).await;
+    let current_layout = || world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout());
+    let layout = current_layout();
     let live_versions = inventory::live_versions(world).await?;
     let operator = Operator { ctx, live_versions: &live_versions, confirmed: Confirmed::default() };
     let mut writer = Writer::new(unversioned.clone());
@@ -90,6 +94,18 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
             .await
             .map_err(|error| error.context(format!("{accident:?}")))?;
         replica.as_mut().map(Replica::check).transpose()?;
+    }
+    if let Some(layout) =
+        layout.filter(|layout| current_layout().is_some_and(|now| now.epoch == layout.epoch))
+        && draw::are_tolerated(accidents)
+        && scenario.operator.confirmed == Confirmed::default()
+    {
+        let members: Vec<HostId> =
+            world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
+        if members.iter().all(|host| world.is_up(*host) && world.host_status(*host) == HostStatus::Member) {
+            super::health::wait_for_nodes(ctx, &members, REACTION_TIME).await?;
+            ctx.tally("accident: healed");
+        }
     }
     if let Some(mut replica) = replica {
         // The result is ignored, because the accidents may have left no quorum.
@@ -268,8 +284,10 @@ impl Scenario<'_> {
         set_clocks(0);
     }
 
-    fn has_confirmed_loss(&self) -> bool {
-        self.operator.confirmed != Confirmed::default()
+    /// Whether the operator has given up rows. A purge gives up only the versions that need its blocks.
+    fn has_lost_rows(&self) -> bool {
+        let Confirmed { nodes, partitions, is_forced, blocks: _ } = &self.operator.confirmed;
+        *is_forced || !nodes.is_empty() || !partitions.is_empty()
     }
 
     async fn check_deleted(&self) -> anyhow::Result<()> {
@@ -277,8 +295,31 @@ impl Scenario<'_> {
         let head = self
             .ctx
             .call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, DELETED, None).await });
-        anyhow::ensure!(self.has_confirmed_loss() || head.await.is_err(), "a deleted object has come back");
-        Ok(())
+        if self.has_lost_rows() {
+            return Ok(());
+        }
+        match head.await {
+            Ok(_) => anyhow::bail!("a deleted object has come back"),
+            Err(Failure::Domain(error))
+                if !error.is_retryable() && !matches!(error, DomainError::NoSuchKey { .. }) =>
+            {
+                anyhow::bail!("the read of a deleted object fails: {error}")
+            }
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Describes how an entry of the catalog has changed, unless a confirmed loss explains it. No loss changes the bytes of a version.
+    fn change(&self, name: &str, now: &Catalog) -> Option<String> {
+        let (before, after) = (self.catalog.get(name), now.get(name));
+        let is_explained = match (before, after) {
+            (Some((old, old_hash)), Some((new, new_hash))) => {
+                old_hash == new_hash || old != new && self.has_lost_rows()
+            }
+            (Some((old, _)), None) => self.has_lost_rows() || self.operator.has_purged(*old),
+            (None, _) => self.has_lost_rows(),
+        };
+        (!is_explained).then(|| format!("{name} was {before:?}, and is {after:?}"))
     }
 
     async fn check_health(&self, writer: &Writer) -> anyhow::Result<()> {
@@ -288,16 +329,14 @@ impl Scenario<'_> {
         self.ctx.tally("accident: healthy afterwards");
         let violation = match catalog::read(self.ctx, |version| self.operator.has_purged(version)).await {
             Err(problem) => Some(problem),
-            Ok(_) if self.has_confirmed_loss() => None,
-            Ok(mut now) => writer.take_from(&mut now).err().or_else(|| {
-                let changed = now
-                    .keys()
-                    .chain(self.catalog.keys())
-                    .find(|name| now.get(*name) != self.catalog.get(*name));
-                changed.map(|name| {
-                    format!("{name} was {:?}, and is {:?}", self.catalog.get(name), now.get(name))
+            Ok(mut now) => {
+                // The writer's objects are not among the versions of which a purge is tracked.
+                let is_writer_excused = self.operator.confirmed != Confirmed::default();
+                let missing = writer.take_from(&mut now).err().filter(|_| !is_writer_excused);
+                missing.or_else(|| {
+                    now.keys().chain(self.catalog.keys()).find_map(|name| self.change(name, &now))
                 })
-            }),
+            }
         };
         violation.map_or(Ok(()), |problem| Err(anyhow::anyhow!("the status says \"healthy\", but {problem}")))
     }

@@ -14,7 +14,6 @@ use std::time::Duration;
 pub(super) fn bit_rot(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| ledger.try_reserve_loss(*host)) else { return };
     let disk = random.random_range(0..world.knobs.disks);
-    world.record_corruption(host);
     let flip = |seed, in_mirror: bool| {
         let is_eligible = |path: &str| path != MARKER && path.starts_with(recovery::DIRECTORY) == in_mirror;
         if let Some(file) = world.disk(host, disk).corrupt_among(seed, &is_eligible) {
@@ -24,6 +23,7 @@ pub(super) fn bit_rot(world: &World, ledger: &Ledger, random: &mut StdRng) {
         }
     };
     for _ in 0..random.random_range(1..4) {
+        world.record_corruption(host);
         flip(random.next_u64(), false);
     }
     if random.random_bool(0.5) {

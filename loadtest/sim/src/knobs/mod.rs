@@ -233,6 +233,11 @@ impl Knobs {
         knobs.draw_thin_links(options);
         knobs.set_redundancy(options.redundancy);
         knobs.set_copies(options.copies());
+        // A long run spreads its faults and layout changes out, because tombstones are collected only between them.
+        let stretch = (knobs.seconds / 60).clamp(1, 4) as u32;
+        for every in [&mut knobs.fault_every, &mut knobs.layout_every].into_iter().flatten() {
+            *every *= stretch;
+        }
         if options.has_points() {
             knobs.draw_points(options.seed);
         }

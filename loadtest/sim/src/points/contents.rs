@@ -57,10 +57,10 @@ impl Point {
     fn check_blocks(&self, ctx: &SimContext) -> anyhow::Result<()> {
         let (world, host) = (&ctx.world, self.host);
         let Some(node) = world.node(host) else { return Ok(()) };
-        if world.losses(host).has_lost_blocks || world.needs_restart(host) {
+        if world.losses(host).has_lost_disk || world.needs_restart(host) {
             return Ok(());
         }
-        let engine = &*node.rows.engine;
+        let (engine, mut lost) = (&*node.rows.engine, 0);
         for (block, expected_at) in inspect::index(&*self.model)? {
             if shares::stored_share(world, host, engine, &block)?.covers(expected_at.share()) {
                 continue;
@@ -71,8 +71,9 @@ impl Point {
             })?;
             let has_share =
                 |at: &Location| shares::stored(world, host, &block, at).0.covers(expected_at.share());
+            lost += usize::from(!retained.iter().any(has_share));
             ensure!(
-                retained.iter().any(has_share),
+                lost <= world.losses(host).flipped_bits,
                 "it has lost block {block} at {expected_at:?}; retained are {retained:?}"
             );
             ctx.tally("points: retained blocks read");

@@ -301,7 +301,10 @@ impl<'a> Extraction<'a> {
                 .flat_map(|row| &row.blocks)
                 .collect(),
         };
-        let intact = self.points.iter().filter(|point| !self.ctx.world.losses(point.host).has_lost_blocks);
+        let intact = self.points.iter().filter(|point| {
+            let losses = self.ctx.world.losses(point.host);
+            !losses.has_lost_disk && losses.flipped_bits == 0
+        });
         let mut stored_bytes = 0;
         for block in blocks {
             let shares = intact.clone().map(|point| indexed_share(&*point.model, &block.hash));

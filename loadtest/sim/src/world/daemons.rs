@@ -1,7 +1,7 @@
 //! Starts and crashes the simulated hosts and their daemons.
 
 use super::commits::observed;
-use super::{HostStatus, PARAMETERS, RunningGateway, SHARED_RESERVE, SHARED_SEGMENT, World, address};
+use super::{HostStatus, RunningGateway, SHARED_RESERVE, SHARED_SEGMENT, World, address};
 use crate::intercept::Interceptor as _;
 use crate::knobs::rng;
 use crate::log::FAULT;
@@ -15,22 +15,16 @@ use bytes::Bytes;
 use hayloft_common::config::Peer;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, StagedChanges};
-use hayloft_common::worker;
+use hayloft_common::layout::ConsistencyMode;
 use hayloft_gateway::admin::layout_changes::LayoutManager;
-use hayloft_gateway::data::Gateway;
-use hayloft_gateway::data::store::cluster::ClusterStore;
-use hayloft_gateway::jobs::layout::LayoutDriver;
-use hayloft_gateway::jobs::reseal::Resealer;
+use hayloft_gateway::daemon::{Core, start_with};
 use hayloft_planted::PlantedBug;
-use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::RpcError;
-use hayloft_proto::membership::Membership;
 use hayloft_proto::quorum::k2v::K2v;
 use hayloft_proto::roster::row_keys::Rejections;
 use hayloft_proto::transport::body::Body;
-use hayloft_proto::transport::handshake::hello::{Member, Role};
-use hayloft_proto::transport::pool::Pool;
+use hayloft_proto::transport::handshake::hello::Role;
 use hayloft_proto::transport::server::{Handler, Incoming};
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts};
@@ -217,36 +211,37 @@ impl World {
     }
 
     fn start_gateway(&self, host: HostId, env: Env) -> anyhow::Result<()> {
-        let secure = self.secure(host, &env);
-        let member = Member::with_trust(self.load_trust(host, &env)?, Role::Gateway);
-        let pool = Arc::new(Pool::new(env.clone(), secure, member, self.knobs.rpc.clone()));
-        let mode = match self.bug {
-            Some(Bug::Dangerous) => ConsistencyMode::Dangerous,
-            _ => ConsistencyMode::Consistent,
-        };
-        let empty = ActiveLayout::empty(PARAMETERS, self.knobs.partition_bits);
-        let zone = Some(format!("z{}", self.zone(host)));
-        let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
-        self.attach(host, &cluster);
-        let membership = Membership::new(cluster.clone(), None, self.peers(host), StagedChanges::default());
-        self.lies.watch(host, self.name(host), Role::Gateway, &membership);
-        membership.start();
-        cluster.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
-        let k2v = K2v::new(cluster.clone(), MAX_POLLS);
         let number = host - self.knobs.storage.len();
         let mut domain = self.knobs.domain.clone();
         if let Some(shares) = &self.knobs.shares {
             domain.compression = shares.compression[number];
         }
-        let store = Arc::new(ClusterStore::new(cluster, &domain));
-        let gateway = Gateway::new(env.clone(), store, domain);
-        worker::start(&gateway, LayoutDriver::new(membership.clone(), self.knobs.domain.planted));
-        // Client requests are not reported to the resealer, so it is never throttled.
-        let resealer =
-            Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
+        let parts = hayloft_gateway::daemon::Parts {
+            secure: self.secure(host, &env),
+            trust: self.load_trust(host, &env)?,
+            env,
+            zone: Some(format!("z{}", self.zone(host))),
+            mode: if self.bug == Some(Bug::Dangerous) {
+                ConsistencyMode::Dangerous
+            } else {
+                ConsistencyMode::Consistent
+            },
+            storage_peers: self.peers(host),
+            domain,
+            rpc: self.knobs.rpc.clone(),
+        };
+        let Core { env, gateway, membership, resealer, offline, .. } =
+            start_with(parts, self.knobs.partition_bits, |env, _| env);
+        // None of the gateway's tasks has run yet.
+        let cluster = membership.cluster();
+        self.attach(host, cluster);
+        self.lies.watch(host, self.name(host), Role::Gateway, &membership);
+        cluster.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
+        let k2v = K2v::new(cluster.clone(), MAX_POLLS);
         let daemon = RunningGateway {
             gateway,
             resealer,
+            offline,
             k2v,
             layout: Arc::new(LayoutManager::new(env.clone(), membership.clone())),
             membership,

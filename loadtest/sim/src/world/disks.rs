@@ -60,7 +60,7 @@ impl World {
 
     pub(crate) fn record_lost_disk(&self, host: HostId, disk: usize) {
         self.record_damaged_mirror(host, disk);
-        self.state.lock().storage[host].losses.has_lost_blocks = true;
+        self.state.lock().storage[host].losses.has_lost_disk = true;
     }
 
     /// Erases the metadata of a node that is down, and the metadata mirror (the backup on its data disks).
@@ -128,10 +128,11 @@ impl World {
         self.state.lock().storage[host].restart = true;
     }
 
-    /// Records that a node's disks have been corrupted.
+    /// Records that a bit of a node's block files was flipped.
     pub(crate) fn record_corruption(&self, host: HostId) {
         let storage = &mut self.state.lock().storage[host];
-        (storage.is_corrupted, storage.losses.has_lost_blocks) = (true, true);
+        storage.is_corrupted = true;
+        storage.losses.flipped_bits += 1;
     }
 
     /// Whether a node may have undetected corrupt copies. Only a scrub checks blocks that are never read.

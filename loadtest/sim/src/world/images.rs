@@ -35,6 +35,17 @@ impl World {
         storage.disks = image.disks.iter().map(disk::MemoryDisk::copy).collect();
     }
 
+    /// As [`World::restore`], for the database alone.
+    pub(crate) fn restore_database(&self, host: HostId, image: &Image) {
+        self.state.lock().storage[host].metadata = image.metadata.copy();
+    }
+
+    /// As [`World::restore`], for one data disk alone.
+    pub(crate) fn restore_data_disk(&self, host: HostId, image: &Image, disk: usize) {
+        self.record_lost_disk(host, disk);
+        self.state.lock().storage[host].disks[disk] = image.disks[disk].copy();
+    }
+
     /// Runs a copy of a node at another address for `time`, and then destroys the copy.
     pub(crate) async fn run_clone(&self, original: HostId, time: Duration) -> anyhow::Result<()> {
         // Skip one host number, which belongs to the test driver.

@@ -28,6 +28,7 @@ use hayloft_common::env::{Clock as _, Env};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Parameters, Role as LayoutRole, StagedChanges, ZoneRedundancy};
 use hayloft_gateway::admin::layout_changes::LayoutManager;
+use hayloft_gateway::api::offline::Offline;
 use hayloft_gateway::data::Gateway;
 use hayloft_gateway::jobs::reseal::Resealer;
 use hayloft_proto::membership::Membership;
@@ -91,7 +92,9 @@ struct Host {
 /// The damage that faults have done to a node's data disks. Recovery point checks must allow for it, because replication does not repair points.
 #[derive(Clone, Default)]
 pub(super) struct Losses {
-    pub(super) has_lost_blocks: bool,
+    pub(super) has_lost_disk: bool,
+    /// Each can destroy one block.
+    pub(super) flipped_bits: usize,
     /// The names of the disks whose mirror is lost or corrupt.
     pub(super) mirrors: BTreeSet<String>,
     /// How often all mirrors were erased or rolled back.
@@ -127,6 +130,7 @@ pub(super) struct RunningGateway {
     pub(super) layout: Arc<LayoutManager>,
     pub(super) membership: Arc<Membership>,
     pub(super) resealer: Arc<Resealer>,
+    pub(super) offline: Arc<Offline>,
 }
 
 type GatewayHook = Arc<dyn Fn(&RunningGateway) + Send + Sync>;
