@@ -125,6 +125,10 @@ pub struct Proposer<V> {
     reader: Option<Reader>,
     /// See [`Proposer::decided`].
     decided: Option<Stamp>,
+    /// The ballot and the kind of the last *accept*.
+    last_accept: Option<(Stamp, Accept)>,
+    /// See [`Proposer::was_completed_by_other`].
+    was_completed_by_other: bool,
     /// Ballots that replicas may have promised, but under which nothing was written.
     unused: Vec<Stamp>,
     above: Stamp,
@@ -158,6 +162,8 @@ impl<V: Stamped> Proposer<V> {
             may_reapply: false,
             reader: None,
             decided: None,
+            last_accept: None,
+            was_completed_by_other: false,
             unused: Vec::new(),
             above: unacked.first().map_or(Stamp::ZERO, |unacked| unacked.stamp),
             ballot: Stamp::ZERO,
@@ -188,6 +194,12 @@ impl<V: Stamped> Proposer<V> {
     /// each of them can prove it to later reads.
     pub fn decided(&self) -> Option<Stamp> {
         self.decided
+    }
+
+    /// Whether the operation has ended because another proposer built on its last rewrite. That proposer may have seen the row without its
+    /// companion rows, so the caller must write those to a quorum before it reports the result.
+    pub fn was_completed_by_other(&self) -> bool {
+        self.was_completed_by_other
     }
 
     /// Sets the idempotency token of the client's request.
@@ -221,6 +233,7 @@ impl<V: Stamped> Proposer<V> {
     /// unique among all proposers.
     pub fn start(&mut self, ballot: Stamp, sets: ReplicaSets) {
         debug_assert!(ballot > self.above);
+        self.was_completed_by_other = false;
         self.ballot = ballot;
         self.above = ballot;
         if !(self.is_read() && self.may_decline) {
@@ -472,12 +485,32 @@ impl<V: Stamped> Proposer<V> {
             self.unacked.push(UnackedWrite::new(self.ballot, self.sets.clone()));
             // Only a quorum of promises can resolve this attempt later.
             self.may_decline = false;
+        } else if self.is_rewrite_decided(kind) {
+            // Each further rewrite could be taken over again, by a reader that is nearer to the replicas.
+            self.was_completed_by_other = true;
+            return self.finish(self.end_of(kind));
         }
+        self.last_accept = Some((self.ballot, kind));
         self.use_ballot();
         self.tracker = self.tracker.fresh();
         self.refused.clear();
         self.stage = Stage::Accepting(kind);
         Next::Accept(kind)
+    }
+
+    /// Whether the last *accept* was of this kind, and has led to a settled row.
+    fn is_rewrite_decided(&self, kind: Accept) -> bool {
+        self.last_accept.is_some_and(|(ballot, last)| {
+            last == kind && self.lineage.outcome_of(ballot, self.row_stamp) == AttemptOutcome::TookEffect
+        }) && self.is_settled()
+    }
+
+    fn end_of(&self, kind: Accept) -> End {
+        match kind {
+            Accept::New => End::Written(self.ballot),
+            Accept::Earlier(stamp) => End::Written(stamp),
+            Accept::Same => End::Failed,
+        }
     }
 
     /// Records that something is written under the current ballot, whose promises must therefore never be released.
@@ -499,11 +532,7 @@ impl<V: Stamped> Proposer<V> {
                     return Next::Wait;
                 }
                 self.decided = Some(self.ballot);
-                self.finish(match kind {
-                    Accept::New => End::Written(self.ballot),
-                    Accept::Earlier(stamp) => End::Written(stamp),
-                    Accept::Same => End::Failed,
-                })
+                self.finish(self.end_of(kind))
             }
         }
     }

@@ -26,6 +26,8 @@ pub(super) struct Operation {
     wanted: Wanted,
     proposer: Proposer<CasRow>,
     companion_writes: CompanionRows,
+    /// The companion rows of the last rewrite.
+    rewritten: Vec<RowBytes>,
     mark: Option<IdempotencyToken>,
     attempts: u32,
     receipt: Option<Receipt>,
@@ -52,6 +54,7 @@ impl Operation {
             companion_writes,
             mark: None,
             attempts: 0,
+            rewritten: Vec::new(),
             receipt: None,
         }
     }
@@ -66,6 +69,12 @@ impl Operation {
             next = match next {
                 Next::Evaluate => return Ok(StepOutcome::Row),
                 Next::Finished(end) => {
+                    if self.proposer.was_completed_by_other() && !self.rewritten.is_empty() {
+                        self.state
+                            .lock()
+                            .write(WriteMode::Merge, self.rewritten.clone())
+                            .map_err(|e| self.failed(e))?;
+                    }
                     self.release(end);
                     self.mark_decided();
                     return Ok(StepOutcome::Finished(end));
@@ -83,6 +92,7 @@ impl Operation {
                         ballot,
                         self.proposer.has_sent_attempt(),
                     );
+                    self.rewritten = rows[1..].to_vec();
                     self.accept(rows, Vec::new())?
                 }
                 Next::Wait | Next::NoQuorum => {

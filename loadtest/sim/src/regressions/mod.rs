@@ -10,6 +10,7 @@ mod nodes;
 mod references;
 mod simulator;
 mod versions;
+mod writes;
 
 use super::clients::SimContext;
 use super::knobs::Knobs;

@@ -133,6 +133,8 @@ pub struct Operation {
     prepared_at: Duration,
     prepared_ms: u64,
     companion_rows: CompanionRows,
+    /// The companion rows of the last rewrite.
+    rewritten: Vec<RowBytes>,
     receipt: Option<Receipt>,
     backoffs: u32,
     /// The driver of the current step. Its retries need no time limit, because each retry begins by reading the row again.
@@ -162,6 +164,7 @@ impl Operation {
                 refused.as_ref().map(|refused| (refused.stamp, refused.companions.clone())),
             ),
             proposer: Proposer::new(refused.and_then(|refused| refused.unacked_rows.into_iter().next())),
+            rewritten: Vec::new(),
             receipt: None,
             layout: cluster.layout(),
             nodes: Vec::new(),
@@ -311,7 +314,9 @@ impl Operation {
             next = match next {
                 Next::Evaluate => return Ok(StepOutcome::Row),
                 Next::Finished(end) => {
-                    if matches!(end, End::Written(_)) {
+                    if self.proposer.was_completed_by_other() {
+                        self.merge(self.rewritten.clone()).await?;
+                    } else if matches!(end, End::Written(_)) {
                         // The unused ballots are all below the stored row, so their promises need no release.
                         self.proposer.take_unused();
                     }
@@ -340,6 +345,7 @@ impl Operation {
                         .map(|row| self.companion_rows.for_rewrite(row, kind, stamp, has_sent_attempt));
                     let rows =
                         rows.ok_or_else(|| self.failed(CasCause::Row("no row was supplied".into())))?;
+                    self.rewritten = rows.iter().skip(1).cloned().collect();
                     self.accept(rows, Vec::new()).await?
                 }
                 // `run_prepare` and `accept` handle both cases themselves, for as long as replies arrive.
@@ -423,6 +429,14 @@ impl Operation {
             return Ok(());
         }
         self.proposer.use_ballot();
+        self.merge(rows).await
+    }
+
+    /// Writes companion rows to a quorum.
+    async fn merge(&mut self, rows: Vec<RowBytes>) -> Result<(), CasError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
         let write = WriteRows::new(WriteMode::Merge, rows);
         let accept = |_: &WriteRowsReply| Verdict::Accept;
         let placement_hash = placement_hash_of(&self.read.partition_key);

@@ -221,7 +221,7 @@ impl DeferredRowSender {
         }
         let is_stored = tokio::time::timeout(BLOCK_TIMEOUT, self.wait_until_durable()).await.is_ok();
         if !is_stored || !(self.is_fresh)() {
-            return Err(RpcError::remote(RemoteCode::NotFound, "the block was not stored in time"));
+            return Err(RpcError::Timeout);
         }
         calls::unicast(&self.cluster, epoch, node, &write, None).await
     }
