@@ -3,6 +3,7 @@
 use crate::s3_support::{
     Client, TestRequest, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with,
 };
+use hayloft_gateway_data::limits::DomainConfig;
 use hayloft_gateway_testing::fixtures::noise;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -282,4 +283,17 @@ async fn a_client_that_sends_no_head_is_cut_off() {
         let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest));
         read.await.expect("the server closes the connection").ok();
     }
+}
+
+/// Clients do not retry a 400.
+#[tokio::test]
+async fn an_outage_during_an_upload_is_not_blamed_on_its_body() {
+    let world = with_bucket().await;
+    let mut upload = world.client.begin(ask("PUT", "/bucket/key").body("data")).await;
+    (0..3).for_each(|replica| world.store.set_dead(replica, true));
+    tokio::time::pause();
+    tokio::time::advance(DomainConfig::default().control_max_age + Duration::from_secs(1)).await;
+    tokio::time::resume();
+    upload.write_all(b"data").await.unwrap();
+    read_answer(&mut upload, false).await.expect(503);
 }

@@ -71,7 +71,9 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
 ) -> S3Result<T> {
     let (awaits_continue, permit) = (expects_continue(&cx.request), cx.permit()?.clone());
     let (body, drain_handle) = with_drain_handle(cx.request.into_body(length, trailer));
-    let done = store(reauthorize_at_end(body, cx.gateway, permit)).await;
+    let failure = Arc::new(Mutex::new(None));
+    let done = store(reauthorize_at_end(body, cx.gateway, permit, failure.clone())).await;
+    let done = done.map_err(|error| failure.lock().take().unwrap_or(error));
     if done.as_ref().is_err_and(is_refusal) && !awaits_continue && length <= MAX_DRAINED {
         while let Some(Ok(_)) = stream::poll_fn(|task| drain_handle.lock().poll_next_unpin(task)).next().await
         {
@@ -80,17 +82,21 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     done.map_err(to_s3_error)
 }
 
-/// Wraps the body to reauthorize the write after the last byte. The stream fails if the write is no longer allowed.
+/// Wraps the body to reauthorize the write after the last byte. The stream fails if the write is no longer allowed. If that cannot
+/// be determined, `failure` gets the cause, so that the client is not blamed for it.
 fn reauthorize_at_end(
     body: impl Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
     gateway: Arc<Gateway>,
     permit: Arc<Permit>,
+    failure: Arc<Mutex<Option<DomainError>>>,
 ) -> Body {
     let end = async move {
         let error = permit.confirm(&gateway).await.err()?;
-        let is_denied = matches!(error, NotAuthorized::Denied { .. });
-        let fault = if is_denied { BodyFault::Revoked } else { BodyFault::Incomplete };
-        Some(Err(BodyError { fault, reason: error.to_string() }))
+        let reason = error.to_string();
+        if let NotAuthorized::Failed(cause) = error {
+            *failure.lock() = Some(cause);
+        }
+        Some(Err(BodyError { fault: BodyFault::Revoked, reason }))
     };
     body.chain(stream::once(end).filter_map(std::future::ready)).boxed()
 }
