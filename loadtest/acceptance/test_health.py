@@ -16,7 +16,7 @@ from metrics import scrape
 
 # Of errors, repairs and waits there are none while all is well. What is 0 by nature stands here too.
 MAY_REST = re.compile(
-    r"error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|"
+    r"error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|needs_attention|"
     r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_(stored|locked|upload)_bytes|rejected|"
     # Only traffic with other zones is counted.
     r"hayloft_bandwidth_bytes_per_second|"

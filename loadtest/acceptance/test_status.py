@@ -160,7 +160,7 @@ def test_a_cluster_that_grows_from_one_machine(site: Site) -> None:
         assert "Warning: The layout keeps only 1 copy" in site.text("layout", "assign", node, "-z", name)
     assert "only 1 copy, spread over 3 nodes" in site.text("layout", "apply", "--version", "2")
     assert all(1.9e9 < role["capacity"] <= 2e9 for role in site.api("GetClusterLayout")["roles"])
-    status = site.text("status")
+    status = site.text("status", "--details")
     assert "1 of 1 serving" in status and "--replication-factor 3" in status
 
 
@@ -225,9 +225,9 @@ def test_a_node_whose_port_is_not_forwarded_is_reached_through_the_others(site: 
         wait_for(lambda gateway=gateway: site.health(gateway)["status"] == "healthy")
     time.sleep(ONE_WAY_SECS)
     for gateway in ("gateway", "outside"):
-        status = site.text("status", gateway=gateway)
+        status = site.text("status", "--details", gateway=gateway)
         assert "3 of 3 serving" in status and "reversed" in status and "Problems" not in status, status
-    assert "this gateway" in site.text("status", gateway="outside")
+    assert "this gateway" in site.text("status", "--details", gateway="outside")
     assert "cannot reach" not in site.log("hidden") + site.log("paris")
 
 

@@ -5,7 +5,7 @@ use super::block_scan;
 use crate::meta::{Direction, Space, Step};
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
-use crate::tables::{TablesError, try_scan};
+use crate::tables::{Overlay, Tables, TablesError, try_scan};
 use crate::workers::Background;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -52,7 +52,9 @@ fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
             && !lost.contains(&block)
             && is_served(&block)
         {
-            is_found = missing_reason(node, &layout, &*view, &block)?.is_some();
+            is_found = missing_reason(node, &layout, &*view, &block)?.is_some()
+                && !Tables::new(layout.current.bits)
+                    .is_block_loss_acknowledged(&Overlay::new(&*view), &block)?;
         }
         examined += 1;
         Ok(if is_found || examined == MAX_EXAMINED { Step::Stop } else { Step::Next })
