@@ -5,7 +5,7 @@
 //! - The original node *returns*: it restores its key and its metadata from them.
 //! - Another node *adopts* them. It takes only the blocks, and gets its rows from its peers, so that deleted rows cannot reappear.
 
-use crate::blocks::{self, DiskId, Identity, OpenError};
+use crate::blocks::{self, DiskConfig, DiskId, Identity, OpenError};
 use crate::data_disks::known_disks;
 use crate::disk::{Disk, RealDisk};
 use crate::layout_store::stored_state;
@@ -75,25 +75,7 @@ impl UsedDisk {
 
     /// Reads the newest state of the disk's metadata mirror. Returns `None` if the disk's owner has written no mirror to it.
     pub fn mirrored_node(&self) -> Result<Option<MirroredNode>, MirrorError> {
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&self.path));
-        let Some(catalog) = Catalog::load(&*disk)? else { return Ok(None) };
-        let Some(state) = catalog.newest().filter(|state| state.node == self.owner.node).cloned() else {
-            return Ok(None);
-        };
-        let view = StateView::open(&[(disk, state.clone())], OnDamage::Fail);
-        let scan = view.get(Space::Node, &round_key(BLOCK_SCAN))?;
-        let scan: Round = scan.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
-        // Prefer the list of disks from the last block scan, because the recorded disk paths also include retired disks.
-        let disks =
-            if scan.disks.is_empty() { known_disks(&view)? } else { scan.disks.into_keys().collect() };
-        let escrowed_key = catalog.node_key;
-        Ok(stored_state(&view)?.map(|(layout, gc_rounds)| MirroredNode {
-            state,
-            escrowed_key,
-            disks,
-            layout,
-            gc_rounds,
-        }))
+        MirroredNode::read(Arc::new(RealDisk::new(&self.path)), self.owner.node)
     }
 
     /// Assigns the disk to another node of its cluster.
@@ -103,6 +85,28 @@ impl UsedDisk {
 }
 
 impl MirroredNode {
+    /// Reads the newest state of a disk's metadata mirror. Returns `None` unless `owner` has written it.
+    pub fn read(disk: Arc<dyn Disk>, owner: NodeId) -> Result<Option<Self>, MirrorError> {
+        let Some(catalog) = Catalog::load(&*disk)? else { return Ok(None) };
+        let Some(state) = catalog.newest().filter(|state| state.node == owner).cloned() else {
+            return Ok(None);
+        };
+        let view = StateView::open(&[(disk, state.clone())], OnDamage::Fail);
+        let scan = view.get(Space::Node, &round_key(BLOCK_SCAN))?;
+        let scan: Round = scan.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
+        // Prefer the list of disks from the last block scan, because the recorded disk paths also include retired disks.
+        let disks =
+            if scan.disks.is_empty() { known_disks(&view)? } else { scan.disks.into_keys().collect() };
+        let escrowed_key = catalog.node_key;
+        Ok(stored_state(&view)?.map(|(layout, gc_rounds)| Self {
+            state,
+            escrowed_key,
+            disks,
+            layout,
+            gc_rounds,
+        }))
+    }
+
     /// Whether this mirror may hold deleted rows. That is the case if the mirror `other` records a layout change or a garbage collection that
     /// happened after this disk went offline.
     pub fn is_outdated_by(&self, other: &Self) -> bool {
@@ -130,17 +134,16 @@ pub(crate) fn escrowed_identity(config: &StorageConfig) -> Option<identity::Iden
 }
 
 /// Starts an adoption if this new node's disks were used before. Until the adoption ends, unreferenced blocks are not deleted.
-pub(crate) fn begin(engine: &dyn Engine, config: &StorageConfig) -> Result<(), MetaError> {
-    if used_disks(config).next().is_none() {
+pub fn begin(engine: &dyn Engine, disks: &[DiskConfig]) -> Result<(), MetaError> {
+    if !disks.iter().any(|config| matches!(blocks::owner(&*config.disk), Ok(Some(_)))) {
         return Ok(());
     }
     engine.commit(Batch::of_put(Space::Node, ADOPTING_KEY, "1"), true)
 }
 
-/// Starts the tasks that lock the node's disks and end its adoption.
+/// Starts the task that ends the node's adoption.
 pub(crate) fn watch(background: &Arc<Background>) {
     let (env, background) = (&background.node.env, background.clone());
-    env.spawn("lock data disks", lock_disks(background.clone()));
     env.spawn("finish adoption", async move {
         while let Err(error) = finish(&background).await {
             tracing::warn!(%error, "cannot finish adopting the data disks; retrying");
@@ -170,7 +173,7 @@ async fn finish(background: &Arc<Background>) -> Result<(), WorkerError> {
 
 /// Holds a shared lock on each data directory that is online, so that no setup command takes it. An offline disk is unlocked, because the open
 /// directory handle would prevent unmounting it.
-async fn lock_disks(background: Arc<Background>) {
+pub(crate) async fn lock_disks(background: Arc<Background>) {
     let (env, store) = (&background.node.env, &background.node.blocks.store);
     loop {
         let online = store.readable_disks();

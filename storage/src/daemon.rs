@@ -3,6 +3,7 @@
 //! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. `process.rs` passes the
 //! real ones and waits for the stop signal.
 
+use crate::adoption;
 use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::budget::reserve_of;
 use crate::commit;
@@ -245,6 +246,7 @@ pub async fn start_wrapped(
     }
     disk_monitor::watch(&background);
     checkpoint::watch(&node);
+    adoption::watch(&background);
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })

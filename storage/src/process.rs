@@ -102,7 +102,7 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
     let disks = disk_configs(config);
     data_disks::reassign_unused_disks(&engine, &disks, &owner)?;
     if is_new {
-        adoption::begin(&engine, config)?;
+        adoption::begin(&engine, &disks)?;
     }
     let trust_file = config.metadata_dir.join(TRUST_FILE);
     if trust_file.exists() {
@@ -141,7 +141,7 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
         env: env.clone(),
     };
     let running = start(parts).await?;
-    adoption::watch(&running.background);
+    env.spawn("lock data disks", adoption::lock_disks(running.background.clone()));
     Ok(running)
 }
 

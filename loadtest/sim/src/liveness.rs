@@ -5,13 +5,14 @@
 //! time. No request may wait for an RPC timeout.
 //!
 //! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). A run's deliberately
-//! tiny RPC limits can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait, up to a fixed limit.
+//! tiny RPC limits can queue the calls to a distant node for seconds without any fault, so runs with both get twice the time.
 //!
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults affect.
 
 use super::world::World;
 use hayloft_gateway::data::DomainError;
 use hayloft_loadtest_core::history::{Outcome, State, Write};
+use hayloft_proto::limits::Limits;
 use std::time::Duration;
 
 /// The time bound for a request without blocks.
@@ -28,15 +29,15 @@ pub(super) fn must_be_served(world: &World, gateway: usize) -> bool {
     knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
-/// The time bound for a request that began at `start` and has just ended.
-pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) -> Duration {
-    let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
-    let caller = world.id(world.knobs.storage.len() + gateway);
-    let transit = |host| world.time_bounds.longest_transit(caller, world.id(host), start);
-    let slowest = world.storage_hosts().filter(|host| !world.knobs.may_fail(*host)).map(transit).max();
-    BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX)
-        + world.knobs.queueing_time()
-        + slowest.unwrap_or_default().min(BASE)
+/// The time bound for a request. It depends only on the run's settings, so that a slower product cannot raise it.
+pub(super) fn bound(world: &World, bytes: u64) -> Duration {
+    let knobs = &world.knobs;
+    let blocks = bytes / knobs.domain.block_size as u64 + 1;
+    let may_queue = knobs.rpc.max_streams < Limits::default().max_streams
+        && (knobs.versions || knobs.monotonic || knobs.cas_clients > 0);
+    BASE * (1 + u32::from(may_queue))
+        + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX)
+        + knobs.queueing_time()
 }
 
 /// Records a violation if a request that had to be served failed or was too slow. `bytes` is its payload size.
@@ -51,7 +52,7 @@ pub(super) fn check_request(
     if !must_be_served(world, gateway) {
         return;
     }
-    let bound = bound(world, gateway, bytes, world.log.now().saturating_sub(took));
+    let bound = bound(world, bytes);
     let failed = error.filter(|error| {
         // Contention and overload are caused by other clients and by the run's small limits, not by faults.
         let is_load_error = matches!(

@@ -37,8 +37,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-const LONG_TRANSIT: Duration = Duration::from_secs(1);
-
 const fn method_entry<M: Message>() -> (u16, &'static str) {
     (M::METHOD, M::NAME)
 }
@@ -68,8 +66,6 @@ struct State {
     relayed: BTreeMap<(NodeId, Hash), Duration>,
     /// The start and end of each pause of a node. The last may not have ended.
     pauses: BTreeMap<NodeId, Vec<(Duration, Option<Duration>)>>,
-    /// The arrival time and transit time of each row write that took longer than [`LONG_TRANSIT`], by caller and receiver.
-    transits: BTreeMap<(NodeId, NodeId), Vec<(Duration, Duration)>>,
     violations: Vec<String>,
 }
 
@@ -87,13 +83,6 @@ impl TimeBounds {
 
     pub(super) fn violations(&self) -> Vec<String> {
         self.state.lock().violations.clone()
-    }
-
-    /// The longest transit time of a row write from `caller` that reached `node` after `since`. Times up to [`LONG_TRANSIT`] count as zero.
-    pub(super) fn longest_transit(&self, caller: NodeId, node: NodeId, since: Duration) -> Duration {
-        let state = self.state.lock();
-        let latest_first = state.transits.get(&(caller, node)).into_iter().flatten().rev();
-        latest_first.take_while(|(at, _)| *at >= since).map(|(_, took)| *took).max().unwrap_or_default()
     }
 
     pub(super) fn record_pause(&self, node: NodeId, is_paused: bool) {
@@ -275,11 +264,6 @@ impl Handler for CheckedHandler {
         };
         if let Some(put) = decode_put(&call) {
             return self.put(call, put, issued).await;
-        }
-        let transit = self.node.age(issued);
-        if transit > LONG_TRANSIT {
-            let TimeBounds { log, state } = &self.node.bounds;
-            state.lock().transits.entry((call.peer, self.node.id)).or_default().push((log.now(), transit));
         }
         let _check = RowWriteGuard { node: &self.node, name, issued };
         self.inner.handle(call).await

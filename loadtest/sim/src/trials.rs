@@ -1,23 +1,24 @@
 //! Faults that strike right after acknowledged writes, on a quiescent cluster. Faults at random times seldom hit that moment, and leave other
 //! replicas that hide the loss.
 //!
-//! Every run has a power cut. Some also roll back one directory of a node, or let a node miss writes and check when the status counts it again.
+//! Every run has a power cut. Some also roll back one directory of a node, reinstall a node, tear a write, or let one miss writes and check when the status counts it again.
 
 use super::archive::BucketClient;
 use super::clients::{Failure, SimContext};
-use super::content::{ContentSpec, read};
+use super::content::{ContentSpec, body, read};
 use super::faults::draw::any;
 use super::health::wait_for_nodes;
 use super::inspect;
 use super::log::FAULT;
 use super::net::HostId;
+use super::operator;
 use super::run::AVAILABILITY_TIMEOUT;
 use super::world::World;
 use anyhow::{Context as _, bail, ensure};
 use hayloft_common::hash::Hash;
-use hayloft_common::layout::ActiveLayout;
-use hayloft_common::schema::placement_hash_of_block;
-use hayloft_gateway::data::DomainError;
+use hayloft_common::layout::{ActiveLayout, Phase, Share, StagedChanges};
+use hayloft_common::schema::{StorageClass, placement_hash_of_block};
+use hayloft_gateway::data::{BodyChecks, DomainError, Precondition, PutObject};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +35,7 @@ const RECONNECT_TIME: Duration = Duration::from_secs(20);
 enum Damage {
     OlderDatabase,
     /// The node crashes, so its mirror lacks the last writes.
-    LostDatabase,
+    LostSystemDisk,
     OlderDataDisk,
 }
 
@@ -68,9 +69,13 @@ async fn run(ctx: &SimContext, may_damage: bool) -> anyhow::Result<()> {
     let Some(host) = any(random, &trial.members).filter(|_| may_damage && is_intact) else { return Ok(()) };
     let damage = match (random.random_range(0..10), world.knobs.copies) {
         (0..2, _) => Damage::OlderDatabase,
-        (2, 2..) => Damage::LostDatabase,
+        (2, 2..) => Damage::LostSystemDisk,
         (3, 2..) => Damage::OlderDataDisk,
         (4..6, 3) => return trial.outage(host).await.context("after an outage"),
+        (6, 3) if !world.knobs.is_indispensable(host) => {
+            return trial.adoption(host).await.context("after an adoption");
+        }
+        (7, 3) => return trial.torn_write(host).await.context("after a torn write"),
         _ => return Ok(()),
     };
     trial.damage(host, damage).await.with_context(|| format!("after {damage:?} on {}", world.name(host)))
@@ -152,13 +157,13 @@ impl Trial<'_> {
         self.crash(&lagging);
         let blocks = self.write_blocks("damaged").await?;
         self.crash(&current);
-        if damage != Damage::LostDatabase {
+        if damage != Damage::LostSystemDisk {
             world.stop(host).await;
         }
         self.crash(&[host]);
         match damage {
             Damage::OlderDatabase => world.restore_database(host, &image),
-            Damage::LostDatabase => world.metadata(host).wipe(),
+            Damage::LostSystemDisk => world.recover_node(host)?,
             Damage::OlderDataDisk => world.restore_data_disk(host, &image, 0),
         }
         lagging.iter().chain([&host]).for_each(|host| world.start(*host));
@@ -166,6 +171,94 @@ impl Trial<'_> {
         self.read().await?;
         self.heal().await?;
         self.check_blocks(host, &blocks)
+    }
+
+    /// A new node takes over the data disks. It must keep their blocks while it has no role, and must not bring back a deleted object.
+    async fn adoption(&mut self, host: HostId) -> anyhow::Result<()> {
+        self.begin("adoption");
+        let (world, old) = (self.world, self.world.id(host));
+        let blocks = self.write_blocks("adopted").await?;
+        sleep(RECONNECT_TIME).await;
+        let indexed = || {
+            let node = world.node(host).context("the node is down")?;
+            anyhow::Ok(
+                &inspect::index(&*node.rows.engine.snapshot())?.into_keys().collect::<BTreeSet<_>>()
+                    & &blocks,
+            )
+        };
+        let before = indexed()?;
+        world.stop(host).await;
+        world.adopt_disks(host)?;
+        world.start(host);
+        sleep(RECONNECT_TIME + world.knobs.workers.block_grace + world.knobs.workers.drop_delay).await;
+        ensure!(indexed()?.is_superset(&before), "the new node has released blocks before it had a role");
+        let (deleted, _) = self.acknowledged.pop_last().context("no write has succeeded")?;
+        self.client.delete(&deleted, None).await?;
+
+        let daemon = world.running_gateway(0).context("a gateway is down")?;
+        let (role, version) = (self.layout.current.roles.get(&old), self.layout.current.version + 1);
+        let replace = |staged: &mut StagedChanges, stamp| {
+            staged.stage_role(old, None, stamp);
+            staged.stage_role(world.id(host), role.cloned(), stamp);
+        };
+        daemon.layout.stage(StagedChanges::clear).await?;
+        daemon.layout.stage(replace).await?;
+        daemon.layout.apply(version).await?;
+        let deadline = world.log.now() + world.knobs.convergence_timeout();
+        while daemon.membership.cluster().layout().phase != Phase::Stable {
+            sleep(RECONNECT_TIME).await;
+            let skipped = operator::skip_dead(&daemon, version, false).await.map(drop);
+            ensure!(world.log.now() < deadline, "the replacement never ends: {skipped:?}");
+        }
+        self.layout = daemon.membership.cluster().layout();
+        self.heal().await?;
+        let head = daemon.gateway.objects.head(&self.client.bucket, &deleted, None).await;
+        ensure!(
+            matches!(head, Err(DomainError::NoSuchKey { .. })),
+            "the deleted [{deleted}] is read as {head:?}"
+        );
+        self.check_blocks(host, &blocks)
+    }
+
+    /// A write reaches only the zone of `host`. If it makes a create fail, the other two zones must refuse the next create too.
+    async fn torn_write(&self, host: HostId) -> anyhow::Result<()> {
+        self.begin("torn write");
+        let (world, gateway) = (self.world, self.world.gateway_hosts().start);
+        let mut was_refused = false;
+        for (zones, condition) in
+            [(0..1, None), (0..2, Some(Precondition::Absent)), (1..3, Some(Precondition::Absent))]
+        {
+            let is_reached =
+                |node| zones.clone().any(|step| world.zone(node) == (world.zone(host) + step) % 3);
+            let mut cut: Vec<_> =
+                world.hosts().flat_map(|from| world.storage_hosts().map(move |to| (from, to))).collect();
+            cut.retain(|(from, to)| from != to && (*from != gateway || !is_reached(*to)));
+            world.network.cut(&cut);
+            if condition.is_some() {
+                sleep(RECONNECT_TIME).await;
+            }
+            let (bucket, content) =
+                (self.client.bucket.clone(), ContentSpec::fresh("torn", self.ctx.history.generation(), 0));
+            let put = self.ctx.call(0, |daemon| async move {
+                let put = PutObject {
+                    bucket,
+                    key: "torn".into(),
+                    metadata: content.metadata(),
+                    checks: BodyChecks::default(),
+                    class: None,
+                };
+                daemon.gateway.objects.put_if(put, condition, false, body(&content, 0..0, 0)).await
+            });
+            let put = put.await;
+            ensure!(!was_refused || put.is_err(), "a create has succeeded after another was refused");
+            was_refused = matches!(put, Err(Failure::Domain(DomainError::PreconditionFailed { .. })));
+            // Drop the messages in flight.
+            for (from, to) in &cut {
+                world.network.reset(*from, *to);
+            }
+            world.network.heal(&cut);
+        }
+        self.heal().await
     }
 
     async fn outage(&mut self, host: HostId) -> anyhow::Result<()> {
@@ -207,11 +300,12 @@ impl Trial<'_> {
     fn check_blocks(&self, host: HostId, blocks: &BTreeSet<Hash>) -> anyhow::Result<()> {
         let (world, layout, id) = (self.world, &self.layout, self.world.id(host));
         let view = world.node(host).context("the node is down")?.rows.engine.snapshot();
-        for block in blocks.iter().filter(|_| !layout.current.is_witness(id)) {
+        for block in blocks {
+            let partition = layout.partition_of(&placement_hash_of_block(block));
             ensure!(
-                !layout.holds(id, layout.partition_of(&placement_hash_of_block(block)))
-                    || super::shares::stored_share(world, host, &*view, block)?
-                        != hayloft_common::layout::Share::Nothing,
+                !layout.holds(id, partition)
+                    || layout.target_share(id, partition, StorageClass::Coded) == Share::Nothing
+                    || super::shares::stored_share(world, host, &*view, block)? != Share::Nothing,
                 "the status counts {} as a copy, but it lacks block {block}",
                 world.name(host)
             );

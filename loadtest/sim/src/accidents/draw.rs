@@ -91,10 +91,11 @@ pub(super) fn draw(world: &World) -> Vec<Accident> {
         });
     }
     let Some(host) = any(random, &members) else { return accidents };
-    accidents.extend(match random.random_range(0..6) {
+    accidents.extend(match random.random_range(0..8) {
         0 => vec![A::StartAll, A::ForceNewCluster(host)],
         1 => vec![A::StopOthers(host), A::ForceNewCluster(host), A::StartAll],
         2 => vec![A::StartAll, A::FollowAdvice],
+        3 => vec![A::StopOthers(host), A::RollBack(host), A::ForceNewCluster(host), A::StartAll],
         _ => vec![A::StartAll],
     });
     accidents

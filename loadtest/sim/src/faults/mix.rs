@@ -107,6 +107,10 @@ impl Mix {
         self.0.push((kind, weight));
     }
 
+    pub(in super::super) fn has(&self, kind: Kind) -> bool {
+        self.0.iter().any(|(selected, _)| *selected == kind)
+    }
+
     /// Picks a kind at random by weight. Returns `None` if the mix is empty.
     pub(super) fn draw(&self, random: &mut StdRng) -> Option<Kind> {
         let total: u32 = self.0.iter().map(|(_, weight)| weight).sum();

@@ -4,6 +4,7 @@ use super::check::{self, Current};
 use super::other_store::OtherStore;
 use super::receiver::Receiver;
 use super::shared::{RETRY_PAUSE, Shared, Task};
+use crate::faults::mix::Kind;
 use crate::knobs::{FeedKnobs, Trimming};
 use crate::world::RunningGateway;
 use hayloft_common::id::BucketId;
@@ -146,9 +147,10 @@ impl Targets {
             let settings = shared
                 .ctx
                 .call(0, |daemon| async move { daemon.gateway.control.read_settings(bucket).await });
-            let status =
+            let mut status =
                 settings.await.map(|settings| delivery::replicate::status(&settings, "")).unwrap_or_default();
-            found.extend(objects.iter().filter_map(|(key, source)| self.difference(key, source, &status)));
+            found
+                .extend(objects.iter().filter_map(|(key, source)| self.difference(key, source, &mut status)));
         }
         found
     }
@@ -158,25 +160,26 @@ impl Targets {
     /// Two differences are allowed, because the design leaves them to the weekly full comparison: a write with an unknown outcome may have no event,
     /// and a delayed write of another gateway may have overwritten the replica.
     ///
-    /// A stale replica is also allowed if the replication status reports it as kept. Replication keeps an object when it finds no evidence that a
-    /// client changed it. Wrong clocks or collected tombstones can cause that after a lease takeover or a feed gap.
-    fn difference(&self, key: &str, source: &Current, status: &ReplicationProgress) -> Option<Violation> {
+    /// The manual also allows an outdated copy if a gateway's clock was wrong, provided that the operator is told. Each such copy uses up one
+    /// report in `status`.
+    fn difference(&self, key: &str, source: &Current, status: &mut ReplicationProgress) -> Option<Violation> {
         let replica = self.store.current(key);
         let may_lack_event = self.shared.ctx.journal.read(|writes| {
             let unanswered = writes.iter().filter(|write| write.outcome == Outcome::Unknown);
             unanswered.filter(|write| write.key == key).any(|write| write.may_cause(source))
         });
         let is_wrong = replica != *source && !may_lack_event && !self.store.was_overtaken(key, source);
-        let is_reported =
-            match source {
-                None => status.extra_objects > 0,
-                Some(_) => {
-                    status.failures.iter().any(|failure| {
-                        failure.starts_with(&format!("{key}: ")) && failure.ends_with("is kept")
-                    }) || status.failed_objects > status.failures.len() as u64
-                }
-            };
-        if is_wrong && is_reported && replica.is_some() {
+        let knobs = &self.shared.ctx.world.knobs;
+        let has_wrong_clock =
+            knobs.mix.has(Kind::Clock) || knobs.gateways.iter().any(|host| host.clock_offset != 0);
+        let mut take_report = || match source {
+            None => status.extra_objects.checked_sub(1).map(|left| status.extra_objects = left).is_some(),
+            Some(_) => status
+                .failures
+                .iter()
+                .any(|failure| failure.starts_with(&format!("{key}: ")) && failure.ends_with("is kept")),
+        };
+        if is_wrong && has_wrong_clock && replica.is_some() && take_report() {
             self.shared.ctx.tally("replication: kept a copy for lack of evidence");
             return None;
         }

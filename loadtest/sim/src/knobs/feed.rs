@@ -40,7 +40,9 @@ impl Knobs {
         self.feed = Some(match options.bug {
             Some(Bug::DropBeforeTrimmed) => FeedKnobs { trimming: Beyond(1), ..readers_only },
             Some(Bug::CursorBeforeDelivery) => FeedKnobs { has_webhook: true, ..FeedKnobs::default() },
-            Some(Bug::NoSecondRead) => FeedKnobs { has_replication: true, ..FeedKnobs::default() },
+            Some(Bug::NoSecondRead | Bug::ReplicaFollowsLoss) => {
+                FeedKnobs { has_replication: true, ..FeedKnobs::default() }
+            }
             Some(bug) if Needs::of(bug) == Needs::Feed => readers_only,
             _ => drawn,
         });

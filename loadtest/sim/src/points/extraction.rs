@@ -5,14 +5,15 @@ use super::contents::Point;
 use crate::clients::SimContext;
 use crate::content::ContentSpec;
 use crate::inspect::{open_row, partition_of, rows_of};
-use crate::shares::indexed_share;
+use crate::net::HostId;
+use crate::shares::{indexed_share, stored_share};
 use crate::world::World;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::id::VersionId;
-use hayloft_common::layout::{Holdings, LayoutRegister, Partition, PartitionState, Share};
+use hayloft_common::layout::{Holdings, Partition, PartitionState, Share};
 use hayloft_common::schema::{
     BlockEntry, BucketRow, ManifestRow, ObjectData, ObjectRow, ObjectVersion, Row as _, TableId,
     index_partition_key,
@@ -23,8 +24,7 @@ use hayloft_storage::blocks::format::SEGMENTS;
 use hayloft_storage::disk::Disk as _;
 use hayloft_storage::extract::{Archive, Bucket, Object, Selection, Sources, Versions, When};
 use hayloft_storage::meta::Space;
-use hayloft_storage::meta::format::{LAYOUT_KEY, UNTRUSTED_KEY};
-use hayloft_storage::recovery::State;
+use hayloft_storage::meta::format::UNTRUSTED_KEY;
 use hayloft_storage::tables::Tables;
 use hayloft_storage::tables::stored::Stored;
 use md5::{Digest as _, Md5};
@@ -59,43 +59,6 @@ fn partitions(point: &Point) -> anyhow::Result<BTreeSet<Partition>> {
     Ok(holdings(point)?.partitions_in(PartitionState::Member).into_iter().collect())
 }
 
-/// A point's evidence that the key generations before `oldest` are retired.
-struct Retirement<'a> {
-    point: &'a Point,
-    oldest: Generation,
-    /// The partitions of which its node had all rows.
-    complete: BTreeSet<Partition>,
-}
-
-impl<'a> Retirement<'a> {
-    fn of(point: &'a Point, state: &State) -> anyhow::Result<Self> {
-        let register: LayoutRegister =
-            codec::decode(&point.model.get(Space::Node, LAYOUT_KEY)?.context("a point has no layout")?)?;
-        let (layout, mut complete) = (register.committed(), partitions(point)?);
-        let to_sync = holdings(point)?.to_sync(state.node, layout);
-        complete.retain(|partition| {
-            !to_sync.contains(partition)
-                || layout.old.as_ref().is_some_and(|old| old.holds(state.node, *partition))
-        });
-        Ok(Self { point, oldest: SavedRoster::decode(&state.roster)?.roster.key_state().oldest, complete })
-    }
-
-    /// Whether extraction must reject a copy of a row that uses the key generation `generation`.
-    ///
-    /// Only rows of a retired generation are rejected. Such a row is rejected if it is plaintext, or if this point has the complete partition
-    /// and the row has been re-encrypted or garbage collected there.
-    fn rejects(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
-        let is_retired = |generation: Option<Generation>| generation.is_some_and(|used| used < self.oldest);
-        let generation_in_point = match self.point.model.get(Space::Table(table), key)? {
-            Some(value) => generation_of(table, &Stored::parse(table, key, &value)?.short)?,
-            None => None,
-        };
-        let is_complete = partition_of(key).is_some_and(|partition| self.complete.contains(&partition));
-        Ok(is_retired(generation)
-            && (generation == Some(PLAINTEXT) || is_complete && !is_retired(generation_in_point)))
-    }
-}
-
 /// Whether a point has rows that its node did not serve. Extraction ignores such rows if another node has their partition.
 fn has_stale_rows(point: &Point) -> anyhow::Result<bool> {
     let (served, mut is_stale) = (partitions(point)?, point.model.get(Space::Node, UNTRUSTED_KEY)?.is_some());
@@ -108,22 +71,16 @@ fn has_stale_rows(point: &Point) -> anyhow::Result<bool> {
     Ok(is_stale)
 }
 
-/// Merges a table's rows from all models, without decrypting them. Forged rows and rejected rows of retired keys are left out.
-fn merged<R: Sealable>(
-    world: &World,
-    points: &[&Point],
-    retirements: &[Retirement<'_>],
-) -> anyhow::Result<Vec<R>> {
+/// Merges a table's rows from all models, without decrypting them. Forged rows, and those of key generations before `oldest`, are left out.
+fn merged<R: Sealable>(world: &World, points: &[&Point], oldest: Generation) -> anyhow::Result<Vec<R>> {
     let (mut rows, forged_rows) = (BTreeMap::<Bytes, R>::new(), world.forger.forged_rows());
     for Point { model, .. } in points {
         for (key, value) in rows_of(&**model, R::TABLE)? {
             let stored = Stored::parse(R::TABLE, &key, &value)?;
             let row: R = open_row(&**model, None, &stored, &key)?;
-            let mut is_rejected = forged_rows.iter().any(|forged_row| forged_row.is_at(&row));
-            for retirement in retirements {
-                is_rejected |= retirement.rejects(R::TABLE, &key, generation_of(R::TABLE, &stored.short)?)?;
-            }
-            if !is_rejected {
+            if !forged_rows.iter().any(|forged_row| forged_row.is_at(&row))
+                && generation_of(R::TABLE, &stored.short)?.is_none_or(|used| used >= oldest)
+            {
                 rows.entry(key).and_modify(|known| known.merge(&row)).or_insert(row);
             }
         }
@@ -131,40 +88,46 @@ fn merged<R: Sealable>(
     Ok(rows.into_values().collect())
 }
 
+/// The synced bytes of the nodes' data disks.
+pub(super) fn sources(world: &World, hosts: impl Iterator<Item = HostId>) -> anyhow::Result<Sources> {
+    let mut sources = Sources::default();
+    for disk in hosts.flat_map(|host| world.disks(host)).map(|disk| disk.salvage("")) {
+        if disk.exists(SEGMENTS)? {
+            sources.add_disk(Arc::new(disk))?;
+        }
+    }
+    Ok(sources)
+}
+
 struct Extraction<'a> {
     ctx: &'a SimContext,
     points: Vec<&'a Point>,
     archive: Archive,
+    /// The rows without those of retired keys.
     buckets: Vec<BucketRow>,
-    objects: Vec<ObjectRow>,
     manifests: Vec<ManifestRow>,
+    /// The objects, once for each number of retired keys that may be rejected. A version is required if it is in all, and allowed if it is in any.
+    objects: Vec<Vec<ObjectRow>>,
 }
 
 impl<'a> Extraction<'a> {
     fn open(ctx: &'a SimContext, points: Vec<&'a Point>) -> anyhow::Result<Self> {
-        let (world, mut sources) = (&ctx.world, Sources::default());
-        for disk in points.iter().flat_map(|point| world.disks(point.host)).map(|disk| disk.salvage("")) {
-            if disk.exists(SEGMENTS)? {
-                sources.add_disk(Arc::new(disk))?;
-            }
-        }
+        let world = &ctx.world;
+        let sources = sources(world, points.iter().map(|point| point.host))?;
         let when = When::States(points.iter().map(|point| point.id).collect());
         let archive = sources.open(&when, Some(&world.recovery_key()))?;
-        let mut retirements = Vec::new();
+        let mut oldest = PLAINTEXT;
         for state in sources.choose(&when).into_iter().filter(|state| !state.roster.is_empty()) {
-            let point = points
-                .iter()
-                .copied()
-                .find(|point| point.id == state.id)
-                .context("another point was chosen")?;
-            retirements.push(Retirement::of(point, state)?);
+            oldest = oldest.max(SavedRoster::decode(&state.roster)?.roster.key_state().oldest);
         }
         Ok(Self {
             ctx,
             archive,
-            buckets: merged(world, &points, &retirements)?,
-            objects: merged(world, &points, &retirements)?,
-            manifests: merged(world, &points, &retirements)?,
+            buckets: merged(world, &points, oldest)?,
+            manifests: merged(world, &points, oldest)?,
+            objects: (PLAINTEXT..=oldest)
+                .map(|oldest| merged(world, &points, oldest))
+                .collect::<anyhow::Result<_>>()?,
             points,
         })
     }
@@ -174,7 +137,7 @@ impl<'a> Extraction<'a> {
             let is_listed = self.archive.buckets().iter().any(|bucket| bucket.id == row.id);
             ensure!(is_listed != row.deleted, "bucket {} is listed: {is_listed}", row.id);
         }
-        for row in self.objects.iter().filter(|row| row.is_live()) {
+        for row in self.objects.last().into_iter().flatten().filter(|row| row.is_live()) {
             let is_known = self.buckets.iter().any(|bucket| bucket.id == row.bucket)
                 || self.archive.buckets().iter().any(|bucket| bucket.id == row.bucket);
             ensure!(is_known, "the bucket of [{}] is omitted", row.key);
@@ -220,9 +183,8 @@ impl<'a> Extraction<'a> {
     }
 
     /// Whether a listing may omit this row. That is allowed for a write that never became current, and for a replaced `null` version.
-    fn may_be_hidden(&self, row: &ObjectRow) -> bool {
-        let current = self
-            .objects
+    fn may_be_hidden(rows: &[ObjectRow], row: &ObjectRow) -> bool {
+        let current = rows
             .iter()
             .find(|other| other.is_current() && other.bucket == row.bucket && other.key == row.key);
         let Some((current, version)) = current.zip(row.live()).filter(|_| !row.is_current()) else {
@@ -236,15 +198,23 @@ impl<'a> Extraction<'a> {
 
     /// Checks that the models' versions are listed, each once, and no others.
     fn list(&self, bucket: &Bucket, versions: Versions) -> anyhow::Result<Vec<Object>> {
-        let (mut allowed, mut required) = (BTreeSet::new(), BTreeSet::new());
-        for row in self.objects.iter().filter(|row| row.bucket == bucket.id) {
-            if let Some(version) = row.live()
-                && (versions == Versions::All || row.is_current())
-            {
-                allowed.insert((row.key.as_str(), version.id));
-                required.extend((!self.may_be_hidden(row)).then_some((row.key.as_str(), version.id)));
+        let (mut allowed, mut counts) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<usize>>::new());
+        for (number, rows) in self.objects.iter().enumerate() {
+            for row in rows.iter().filter(|row| row.bucket == bucket.id) {
+                if let Some(version) = row.live()
+                    && (versions == Versions::All || row.is_current())
+                {
+                    let name = (row.key.as_str(), version.id);
+                    allowed.insert(name);
+                    counts
+                        .entry(name)
+                        .or_default()
+                        .extend((!Self::may_be_hidden(rows, row)).then_some(number));
+                }
             }
         }
+        counts.retain(|_, found_in| found_in.len() == self.objects.len());
+        let required: BTreeSet<_> = counts.into_keys().collect();
         let (selection, mut listed, mut problems) =
             (Selection { versions, ..Selection::default() }, Vec::new(), Vec::new());
         for result in self.archive.objects(bucket, &selection) {
@@ -289,7 +259,7 @@ impl<'a> Extraction<'a> {
         Ok(true)
     }
 
-    /// Whether the points hold enough data to rebuild every block of a version. Nodes that have lost blocks to a fault do not count.
+    /// Whether the points hold enough data to rebuild every block of a version. Corrupt copies, and nodes that have lost a disk, do not count.
     fn was_fully_stored(&self, version: &ObjectVersion, data: &ObjectData) -> anyhow::Result<bool> {
         let blocks: Vec<&BlockEntry> = match data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(true),
@@ -301,13 +271,16 @@ impl<'a> Extraction<'a> {
                 .flat_map(|row| &row.blocks)
                 .collect(),
         };
-        let intact = self.points.iter().filter(|point| {
-            let losses = self.ctx.world.losses(point.host);
-            !losses.has_lost_disk && losses.flipped_bits == 0
-        });
+        let world = &self.ctx.world;
+        let intact = self.points.iter().filter(|point| !world.losses(point.host).has_lost_disk);
         let mut stored_bytes = 0;
         for block in blocks {
-            let shares = intact.clone().map(|point| indexed_share(&*point.model, &block.hash));
+            let shares = intact.clone().map(|point| match world.losses(point.host).flipped_bits {
+                0 => indexed_share(&*point.model, &block.hash),
+                // The bytes of a disconnected disk cannot be examined.
+                _ if world.needs_restart(point.host) => Ok(Share::Nothing),
+                _ => stored_share(world, point.host, &*point.model, &block.hash),
+            });
             if Share::can_rebuild(&shares.collect::<anyhow::Result<Vec<_>>>()?) {
                 stored_bytes += u64::from(block.len);
             }

@@ -4,7 +4,9 @@
 //! as soon as its node lists it. It may expire one retention period after the next daily point.
 //!
 //! `history` tracks the points of one node, `contents` compares them with their models, and `extraction` reads objects from them.
+//! `acknowledged` needs no model: it compares them with what clients read.
 
+mod acknowledged;
 mod contents;
 mod extraction;
 mod history;
@@ -107,6 +109,9 @@ impl Monitor {
     /// Waits until the mirrors are up to date, the earlier points have expired, and their blocks are freed.
     pub(super) async fn check_quiescent(&self) {
         let world = &self.ctx.world;
+        if world.violations().is_empty() {
+            self.report(acknowledged::check(&self.ctx).await);
+        }
         let workers = &world.knobs.workers;
         let end =
             world.log.now() + world.knobs.convergence_timeout() + workers.recovery_point_retention + MAX_LAG;

@@ -119,24 +119,23 @@ fn a_block_that_every_scan_queues_for_trimming_is_no_leak() {
 }
 
 #[test]
-fn only_a_slow_node_without_faults_extends_the_liveness_bound() {
+fn no_slow_node_extends_the_liveness_bound() {
     const VICTIM: HostId = 2;
     scenario_with(
         |knobs| knobs.victims = Some(vec![VICTIM]),
         |ctx| async move {
             let world = &ctx.world;
             let bound_with_slow = async |host| {
-                let start = world.log.now();
                 world.network.heal_all();
                 world.network.set_extra_delay(GATEWAY, host, 3 * SECOND);
                 for _ in 0..20 {
                     assert!(ctx.put("t", 0, "key", 100, 0).await);
                     sleep(SECOND).await;
                 }
-                liveness::bound(world, 0, 0, start)
+                liveness::bound(world, 0)
             };
             assert!(bound_with_slow(VICTIM).await < 17 * SECOND);
-            assert!(bound_with_slow(1).await > 18 * SECOND);
+            assert!(bound_with_slow(1).await < 17 * SECOND);
         },
     );
 }

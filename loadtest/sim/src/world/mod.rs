@@ -7,6 +7,7 @@ mod commits;
 mod daemons;
 mod disks;
 mod images;
+mod reinstall;
 mod roster_store;
 mod trust;
 

@@ -15,9 +15,11 @@ use hayloft_proto::roster::{
 use rand::RngExt as _;
 use std::sync::Arc;
 
-const SECRET: [u8; 32] = [7; 32];
-
 impl World {
+    pub(super) fn secret() -> RpcSecret {
+        RpcSecret::new([7; 32])
+    }
+
     pub(crate) fn recovery_key(&self) -> RecoveryKey {
         RecoveryKey::new(rng(self.seed, "recovery key").random())
     }
@@ -36,7 +38,7 @@ impl World {
 
     /// The roster's authority. It uses the secret's cluster ID, so that a secret-based cluster can be converted.
     pub(crate) fn authority(&self) -> Authority {
-        Authority { root: self.root_key().id(), cluster: RpcSecret::new(SECRET).cluster_id() }
+        Authority { root: self.root_key().id(), cluster: Self::secret().cluster_id() }
     }
 
     pub(crate) fn key(&self, host: HostId) -> SigningKey {
@@ -144,7 +146,7 @@ impl World {
         }
         let has_secret =
             !self.knobs.members.starts_with_roster() && !roster.is_some_and(Roster::is_secret_retired);
-        let secret = has_secret.then(|| RpcSecret::new(SECRET));
+        let secret = has_secret.then(Self::secret);
         let trust = Trust::new(self.key(host), secret, saved, Some(disk.store(env.clone())))?;
         trust.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
         trust.check_own_key()?;
