@@ -39,13 +39,19 @@ async fn every_replica_gets_a_relayed_block() {
 #[tokio::test]
 async fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
     let cluster = TestCluster::start(Settings::default()).await;
+    // The mirror's first state is due at the start.
+    for running in cluster.running() {
+        running.background.recovery.flush().await.unwrap();
+    }
+    let before: Vec<u64> = cluster.disks.iter().map(MemoryDisk::cached_files).collect();
     // The client is the first node, and nearest to itself.
     let relay = Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(Stragglers::new(16 << 20)));
     put_blocks(&relay, 2, 4 << 20).await;
     // These are packed.
     put_blocks(&relay, 3, 1 << 20).await;
     cluster.until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 5).await;
-    let cached: Vec<u64> = cluster.disks.iter().map(MemoryDisk::cached_files).collect();
+    let cached: Vec<u64> =
+        cluster.disks.iter().zip(before).map(|(disk, before)| disk.cached_files() - before).collect();
     assert_eq!(cached, [2, 0, 0]);
     let evicted: Vec<u64> = cluster.disks.iter().map(|disk| disk.evicted_bytes() >> 20).collect();
     assert_eq!(evicted, [0, 3, 3]);

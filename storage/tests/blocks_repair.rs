@@ -146,13 +146,14 @@ async fn released_blocks_leave_nothing_on_disk() {
     let node = &running[0].node;
     let hashes = put_some(&running, 120).await;
     let kept = &hashes[..10];
-    let used = own[0].used();
+    let without_mirror = || own[0].used() - own[0].salvage(hayloft_storage::recovery::DIRECTORY).used();
+    let used = without_mirror();
     for hash in &hashes[10..] {
         drop_reference(node, *hash).await;
     }
     until("unreferenced blocks are released", async || locations(node, &hashes[10..]).await.is_empty()).await;
     compaction::start(&running[0].background).await.unwrap();
-    until("space is reclaimed", async || own[0].used() < used / 6).await;
+    until("space is reclaimed", async || without_mirror() < used / 6).await;
     for hash in kept {
         assert!(has(node, hash).await);
     }

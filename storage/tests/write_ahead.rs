@@ -66,6 +66,8 @@ fn an_object_of_one_block_costs_one_sync() {
     run(async {
         let running = start_all(std::slice::from_ref(&machine)).await;
         put(&running[0].node, 0, 1, 300).await;
+        // The mirror's first state is due at the start.
+        running[0].background.recovery.flush().await.unwrap();
         let (before, metadata) = (disk.syncs(), machine.metadata.counts().1);
         for n in 1..=150 {
             put(&running[0].node, n, 1, if n % 2 == 0 { 300 } else { 9000 }).await;

@@ -171,7 +171,7 @@ impl TestCluster {
         self.machines[i].node()
     }
 
-    fn running(&self) -> impl Iterator<Item = &Running> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Running> {
         self.machines.iter().filter_map(|machine| machine.running.as_ref())
     }
 
