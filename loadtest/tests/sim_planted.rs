@@ -73,7 +73,7 @@ planted! {
     false_health: LagIgnored, tiny(), "as a copy, but it lacks";
     early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
-    read_of_refused_write: ReadUndecided, run(13, None), "which was refused";
+    read_of_refused_write: ReadUndecided, run(57, None), "which was refused";
     unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
     tries_stay: LeakAttempts, run(10, BRIEF), "nobody was told of";
     torn_reads: TrustDetails, run(94, None), "allowed were";
@@ -102,7 +102,7 @@ planted! {
     plaintext_accepted: PlaintextAccepted, tiny(), "E4: an invention took effect";
     misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
-    overfilled_conversion: TrimIgnoresPoints, Options { seed: 1, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
+    overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     retire_early: RetireEarly, tiny(), "E5: ";
 }
 

@@ -64,7 +64,7 @@ pub(super) async fn read(ctx: &SimContext, is_purged: impl Fn(VersionId) -> bool
     let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;
     let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
     let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
-        let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
+        let name = format!("[{}] {} in {}", entry.key, entry.name, bucket.name);
         let version = entry.version.blocks_id();
         let hash = ctx.call(0, |daemon| hash(daemon.gateway, bucket, entry)).await;
         let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;

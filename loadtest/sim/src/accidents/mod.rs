@@ -30,6 +30,7 @@ use catalog::Catalog;
 use draw::Accident;
 use futures::future::OptionFuture;
 use hayloft_gateway::data::DomainError;
+use hayloft_loadtest_core::history::Outcome;
 use hayloft_proto::admin::{HealthStatus, RepairType, ScrubCommand};
 use inventory::Inventory;
 use recovery::{Confirmed, Operator, force_new_cluster};
@@ -317,9 +318,19 @@ impl Scenario<'_> {
                 old_hash == new_hash || old != new && self.has_lost_rows()
             }
             (Some((old, _)), None) => self.has_lost_rows() || self.operator.has_purged(*old),
-            (None, _) => self.has_lost_rows(),
+            (None, _) => self.has_lost_rows() || self.may_be_unanswered(name),
         };
         (!is_explained).then(|| format!("{name} was {before:?}, and is {after:?}"))
+    }
+
+    /// Whether a version can stem from a write with an unknown outcome, which may show at any later time.
+    fn may_be_unanswered(&self, name: &str) -> bool {
+        self.ctx.journal.read(|writes| {
+            let mut of_key = writes.iter().filter(|write| name.starts_with(&format!("[{}] ", write.key)));
+            of_key.clone().all(|write| write.version.as_ref().is_none_or(|version| !name.contains(version)))
+                && of_key.any(|write| write.outcome == Outcome::Unknown)
+                && !name.contains("] null ")
+        })
     }
 
     async fn check_health(&self, writer: &Writer) -> anyhow::Result<()> {
