@@ -150,6 +150,15 @@ def test_a_damaged_point_is_marked_and_replaced(paris: Machine) -> None:
     accept_incident(paris, "are damaged")
 
 
+def test_lost_points_are_reported_and_replaced(paris: Machine) -> None:
+    put(photos(paris), "film")
+    paris.ctl("recovery-points", "take")
+    shut_down(paris)
+    shutil.rmtree(data_dir(paris) / "recovery")
+    paris.start()
+    wait_for(lambda: "were lost" in paris.run("status").stdout and len(points(paris, "paris")) == 1)
+
+
 def test_a_mass_deletion_needs_attention_until_it_is_accepted(paris: Machine) -> None:
     restart(paris, disk_mib=1000)
     wait_healthy(paris)

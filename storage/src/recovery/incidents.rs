@@ -12,6 +12,7 @@ const KEY: &[u8] = b"incidents";
 pub(super) struct Incidents {
     pub(super) restore: Option<Restore>,
     pub(super) damaged_points: BTreeSet<u64>,
+    pub(super) lost_point: Option<u64>,
     /// The last mass deletion, and the ID of the point that retains most of it.
     pub(super) deletion: Option<(MassDeletion, u64)>,
     /// The part of the recently deleted bytes that has been reported.
@@ -43,10 +44,18 @@ impl Incidents {
         }
     }
 
+    /// Records that no disk has a point any more. That does not resolve a mass deletion.
+    pub(super) fn lose_point(&mut self, id: u64) {
+        self.lost_point = Some(id);
+        if let Some((_, point)) = &mut self.deletion {
+            *point = id;
+        }
+    }
+
     /// Forgets the incidents of points that have expired or were released.
     pub(super) fn retain_points(&mut self, exists: impl Fn(u64) -> bool) {
         self.damaged_points.retain(|point| exists(*point));
-        self.deletion.take_if(|(_, point)| !exists(*point));
+        self.deletion.take_if(|(_, point)| !exists(*point) && self.lost_point != Some(*point));
     }
 }
 
@@ -69,6 +78,10 @@ mod tests {
         assert_ne!(second, first);
         assert_eq!(observe(2, 0, 40), second, "days later");
         assert_ne!(observe(2, 20, 20), second);
+        let mut after_loss = incidents.clone();
+        after_loss.lose_point(2);
+        after_loss.retain_points(|_| false);
+        assert!(after_loss.deletion.is_some());
         incidents.retain_points(|point| point != 2);
         assert_eq!(incidents.deletion, None);
     }

@@ -383,15 +383,20 @@ impl Mirror {
         let catalogs: Vec<_> = inner.catalogs().collect();
         let store = &self.node.blocks.store;
         let has_all_catalogs = catalogs.len() == store.disks().len() && !store.has_missing_disk();
+        let written =
+            catalogs.iter().filter_map(|catalog| catalog.newest()).map(|state| state.sequence).max();
         for point in inner.schedule.points.clone() {
             if catalogs.iter().any(|catalog| catalog.state(point.id).is_some()) {
                 inner.schedule.mark_written(point.id, self.node.env.wall_millis());
             } else if are_disks_idle && (has_all_catalogs || !point.is_written) {
                 inner.schedule.points.retain(|other| other.id != point.id);
+                // If the mirror is newer, the point has only expired: a restored snapshot can list such points.
+                if point.is_written && written < Some(point.sequence) {
+                    inner.schedule.last_daily = None;
+                    self.record(inner, |incidents| incidents.lose_point(point.id));
+                }
             }
         }
-        let written =
-            catalogs.iter().filter_map(|catalog| catalog.newest()).map(|state| state.sequence).max();
         inner.unwritten.take_if(|(_, sequence)| Some(*sequence) <= written);
     }
 

@@ -20,7 +20,7 @@ pub(super) async fn run(client: &Client, options: &Accept) -> anyhow::Result<Rep
     let request = AcceptWarnings { ids: options.ids.clone(), undo: options.undo };
     let (json, changed): (_, Vec<WarningDetail>) =
         client.post_as(Endpoint::AcceptWarnings, &[], &request).await?;
-    let label = if options.undo { "Not accepted" } else { "Accepted" };
+    let label = if options.undo { "No longer accepted" } else { "Accepted" };
     let lines: Vec<String> =
         changed.iter().map(|warning| format!("{label}: {}\n", printable(&warning.what))).collect();
     Ok(Report::new(json, lines.concat()))

@@ -27,6 +27,7 @@ pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Warning> {
         if let Some(evidence) = &report.evidence {
             all.extend(evidence.restore.map(|restore| restored(&name, restore)));
             all.extend(damaged_points(&name, &evidence.damaged_points));
+            all.extend(evidence.lost_point.map(|point| lost_points(&name, point)));
         }
         all.extend(
             report.recovery.as_ref().and_then(|recovery| stale_mirror(&name, recovery)).map(Warning::fault),
@@ -60,6 +61,15 @@ fn damaged_points(name: &str, points: &[u64]) -> Option<Warning> {
     let problem = problem(DAMAGED, format!("Recovery points on {name} are damaged."), advice);
     (!points.is_empty())
         .then(|| Warning::incident(problem, points.iter().map(|point| format!("point {point}"))))
+}
+
+/// Only a notice, because scripts that replace a disk wait for the strict check.
+fn lost_points(name: &str, point: u64) -> Warning {
+    let advice = "What was deleted before can no longer be extracted there. Check that node's disks, unless you have replaced them.";
+    let problem = problem(DAMAGED, format!("Recovery points on {name} were lost."), advice);
+    let mut warning = Warning::incident(problem, [format!("lost point {point}")]);
+    warning.level = WarningLevel::Notice;
+    warning
 }
 
 fn stale_mirror(name: &str, recovery: &RecoverySummary) -> Option<Problem> {

@@ -13,6 +13,8 @@ pub struct Evidence {
     pub failing_workers: Vec<String>,
     /// The IDs of the recovery points that cannot be read completely.
     pub damaged_points: Vec<u64>,
+    /// The ID of the last recovery point that has vanished from the disks.
+    pub lost_point: Option<u64>,
     pub restore: Option<Restore>,
     pub mass_deletion: Option<MassDeletion>,
 }

@@ -13,6 +13,7 @@ impl Mirror {
         let incidents = &self.inner.lock().incidents;
         Evidence {
             damaged_points: incidents.damaged_points.iter().copied().collect(),
+            lost_point: incidents.lost_point,
             restore: incidents.restore,
             mass_deletion: incidents.deletion.map(|(deletion, _)| deletion),
             ..Evidence::default()
@@ -73,7 +74,7 @@ impl Mirror {
         }
     }
 
-    fn record(&self, inner: &mut Inner, change: impl FnOnce(&mut Incidents)) {
+    pub(super) fn record(&self, inner: &mut Inner, change: impl FnOnce(&mut Incidents)) {
         let before = inner.incidents.clone();
         change(&mut inner.incidents);
         if inner.incidents != before {
