@@ -48,6 +48,7 @@ NO_NAMES = re.compile(
     r"""
     //[^\n]* | /\*.*?\*/                                      # comments
     | (?<!\.)\.\s*[a-z_]\w*                                   # fields and methods
+    | \buse<[^>]*>                                            # what a type captures
     | (?<=\bpub)\([\w:\s]+\)                                  # pub(in …)
     | \bb?r(\#*)".*?"\1 | b?"(?:\\.|[^"\\])*"                 # strings
     | b?'(?:\\.[^']*|[^\\'])'                                # characters
@@ -186,8 +187,7 @@ class House:
         rest: list[str] = []
         at = 0
         while at < len(tokens):
-            # Elsewhere `use` says what a type captures.
-            if tokens[at] != "use" or (rest and at and tokens[at - 1] not in ("pub", ";", "{", "}", "]", ")")):
+            if tokens[at] != "use":
                 rest.append(tokens[at])
                 at += 1
                 continue

@@ -108,7 +108,8 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
     expect(row(page, "paris")).to_contain_text(re.compile("This machine.*gateway up.* of 1.0 GB used"))
     expect(node(page, "nantes")).to_contain_text("Reached through paris")
     expect(node(page, "paris")).to_contain_text("Bridge to lyon and nantes")
-    expect(page.locator(".notice.warn").first).to_contain_text(re.compile("paris.* is a single point of failure"), timeout=SLOW)
+    notice = page.locator(".notice.warn").first
+    expect(notice).to_contain_text(re.compile("paris.* is a single point of failure"), timeout=SLOW)
     check_page(page, "machines")
     overview = opened(paris, page.context, "")
     expect(overview.locator(".zones .rtt", has_text="bridged")).to_have_count(1, timeout=SLOW)

@@ -1,6 +1,7 @@
 //! Records health problems, layout changes and admin API changes in the event log, and serves ListEvents.
 
 use super::changes::is_export_poll;
+use super::health::problem::problem_key;
 use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::layout::Phase;
 use hayloft_proto::admin::{Endpoint, EventKind, EventList};
@@ -22,21 +23,6 @@ pub(super) struct HealthTracker {
     /// For each problem that has appeared or disappeared but is not logged yet, the number of consecutive polls that showed the change.
     unconfirmed: BTreeMap<String, u32>,
     layout: Option<(u64, Phase)>,
-}
-
-/// A problem's text without its numbers and their units, which change while it lasts.
-pub(super) fn problem_key(problem: &str) -> String {
-    const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
-    // A node without a name appears as its short ID, which may begin with a digit.
-    let is_id = |word: &str| {
-        word.get(..8)
-            .is_some_and(|id| id.bytes().all(|b| b.is_ascii_hexdigit()) && id.parse::<u32>().is_err())
-    };
-    let is_quantity = |word: &&str| {
-        word.starts_with(|c: char| c.is_ascii_digit()) && !is_id(word)
-            || UNITS.contains(&word.trim_end_matches(['.', ',']))
-    };
-    problem.split(' ').filter(|word| !is_quantity(word)).collect::<Vec<_>>().join(" ")
 }
 
 impl HealthTracker {

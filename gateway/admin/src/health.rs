@@ -21,6 +21,7 @@ mod machine_tests;
 mod model;
 mod monitor;
 mod next_steps;
+pub(crate) mod problem;
 mod problems;
 mod recovery;
 #[cfg(test)]

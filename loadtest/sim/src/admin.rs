@@ -12,9 +12,13 @@ use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::with_cluster_time;
 use hayloft_gateway::data::Gateway;
 use hayloft_gateway::data::store::cluster::ClusterStore;
+use hayloft_gateway::http::body::RequestBody;
+use hayloft_gateway::http::server::{Handler, RequestInfo, Slot};
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_planted::PlantedBugs;
 use hayloft_proto::admin::{Endpoint, ErrorBody};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -66,12 +70,12 @@ async fn send_request<T: DeserializeOwned>(
     (endpoint, query): (Endpoint, &str),
     body: &Value,
 ) -> anyhow::Result<Result<T, AdminFailure>> {
-    let request = http::Request::builder()
+    let request = Request::builder()
         .method(endpoint.method())
         .uri(format!("/v2/{}?{query}", endpoint.name()))
         .header(http::header::AUTHORIZATION, format!("Bearer {TOKEN}"))
         .body(Bytes::from(body.to_string()))?;
-    let (head, bytes) = super::api::handle(&admin, request).await?.into_parts();
+    let (head, bytes) = handle(&admin, request).await?.into_parts();
     Ok(if head.status.is_success() {
         Ok(serde_json::from_slice(&bytes)?)
     } else {
@@ -127,4 +131,21 @@ impl AdminClient<'_> {
             Err(AdminFailure::NoAnswer)
         })
     }
+}
+
+/// Passes a request to a port's handler, and reads the whole response.
+pub(super) async fn handle(
+    handler: &dyn Handler,
+    request: Request<Bytes>,
+) -> anyhow::Result<Response<Bytes>> {
+    let info = RequestInfo {
+        id: String::new(),
+        peer: String::new(),
+        tls: false,
+        tls_version: None,
+        slot: Slot::default(),
+    };
+    let request = request.map(|body| -> RequestBody { Box::pin(futures::stream::iter([Ok(body)])) });
+    let (head, body) = handler.handle(request, info).await.into_parts();
+    Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
 }

@@ -3,6 +3,7 @@
 //! It moves on to new keys and reads earlier ones again, so its deletions get old enough for their tombstones to be collected. In half of the runs
 //! the bucket has offline reads. A response that is marked as stale may be outdated, but must still have bytes that were written to its key.
 
+use super::admin::handle;
 use super::archive::BucketClient;
 use super::clients::{Failure, SimContext};
 use super::content::{CONTENT_HEADER, ContentSpec};
@@ -14,13 +15,11 @@ use hayloft_gateway::api::k2v::K2vApi;
 use hayloft_gateway::api::s3::unknown::UnknownNameHandler;
 use hayloft_gateway::api::s3::{Polls, S3Api, S3Config};
 use hayloft_gateway::data::NewKey;
-use hayloft_gateway::http::body::RequestBody;
-use hayloft_gateway::http::server::{Handler, RequestInfo, Slot};
+use hayloft_gateway::http::server::Handler;
 use hayloft_loadtest_core::check;
 use hayloft_loadtest_core::history::{History, Outcome, State};
 use hayloft_proto::http::signer::{Coverage, Credentials};
 use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::BodyExt as _;
 use rand::RngExt as _;
 use std::time::Duration;
 
@@ -38,23 +37,6 @@ pub(super) struct ApiClient {
     requests: u32,
     /// The acknowledged K2V items. Each has its number as its sort key and value.
     items: Vec<u32>,
-}
-
-/// Passes a request to a port's handler, and reads the whole response.
-pub(super) async fn handle(
-    handler: &dyn Handler,
-    request: Request<Bytes>,
-) -> anyhow::Result<Response<Bytes>> {
-    let info = RequestInfo {
-        id: String::new(),
-        peer: String::new(),
-        tls: false,
-        tls_version: None,
-        slot: Slot::default(),
-    };
-    let request = request.map(|body| -> RequestBody { Box::pin(futures::stream::iter([Ok(body)])) });
-    let (head, body) = handler.handle(request, info).await.into_parts();
-    Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
 }
 
 #[expect(clippy::default_trait_access, reason = "the type of the stop signal is no dependency of this crate")]

@@ -15,6 +15,8 @@ use hayloft_loadtest_core::history::{Outcome, State, Write};
 use hayloft_proto::limits::Limits;
 use std::time::Duration;
 
+/// After all faults are healed, requests must succeed again within this time.
+pub(super) const AVAILABILITY_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time bound for a request without blocks.
 const BASE: Duration = Duration::from_secs(15);
 /// The additional time for each block that is read or written.

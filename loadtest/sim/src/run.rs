@@ -8,6 +8,7 @@ use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
 use super::lies::Lying;
+use super::liveness::AVAILABILITY_TIMEOUT;
 use super::log::{FAULT, Log};
 use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
@@ -30,8 +31,6 @@ use tokio::time::Instant;
 pub(super) const FAULTS_END: Duration = Duration::from_secs(20);
 /// Time to reconnect after everything is healed: the longest back-off and the first calls.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
-/// After all faults are healed, requests must succeed again within this time.
-pub(super) const AVAILABILITY_TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of clients that poll K2V ranges for changes.
 pub(super) const FOLLOWERS: usize = 3;
 

@@ -1,6 +1,6 @@
 //! Decides which alerts are due. Pure: the caller supplies the time, the current problems and the stored record.
 
-use crate::events::problem_key;
+use crate::health::problem::problem_key;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! The level of each warning, and the record of those that the operator has accepted.
 
-use super::problems::Problem;
-use crate::events::problem_key;
+use super::problem::{Problem, problem_key};
 use hayloft_common::hash::Hash;
 use hayloft_proto::admin::{WarningDetail, WarningLevel};
 use serde::{Deserialize, Serialize};

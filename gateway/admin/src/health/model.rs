@@ -12,7 +12,7 @@ use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
 use super::space::{forecast, space_problems};
 use super::spool::{full_spool, witness_status};
-use super::verdicts::verdicts;
+use super::verdicts::{PartitionStats, verdicts};
 use super::warnings::warnings;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, read_quorum, write_quorum};
@@ -29,18 +29,6 @@ struct Replica<'a> {
     writable: bool,
     /// Whether the node counts as a complete copy of every partition that it serves.
     complete: bool,
-}
-
-/// Sums and minima over all partitions.
-#[derive(Default)]
-pub(super) struct PartitionStats {
-    pub(super) partitions: usize,
-    with_quorum: usize,
-    pub(super) with_read_quorum: usize,
-    pub(super) with_write_quorum: usize,
-    with_every_copy: usize,
-    min_copies: Option<usize>,
-    pub(super) min_tolerated_zone_failures: Option<usize>,
 }
 
 pub fn assess(facts: &Facts) -> ClusterHealth {

@@ -8,6 +8,7 @@ use super::facts::{
     stuck_blocks,
 };
 use super::next_steps::has_live_majority;
+pub(crate) use super::problem::Problem;
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
 use hayloft_common::config::size::human_duration;
@@ -39,13 +40,6 @@ const NODE_STATES: &str = "monitoring.md#read-the-status";
 const CLOCKS: &str = "networking.md#clocks";
 const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
 const ACME: &str = "tls.md#troubleshoot-acme";
-
-pub(crate) struct Problem {
-    pub(crate) what: String,
-    pub(crate) advice: String,
-    /// The section of the manual that covers it.
-    pub(super) manual: &'static str,
-}
 
 pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
     Problem { what, advice: advice.into(), manual }

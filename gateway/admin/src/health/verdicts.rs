@@ -1,13 +1,24 @@
 //! The two sentences that come first in a status: what the data survives, and what the service survives.
 
 use super::facts::{Facts, working_disks, zones_of};
-use super::model::PartitionStats;
 use super::routes::critical_zone;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Role, Share};
 use hayloft_common::schema::StorageClass;
 use hayloft_proto::admin::{Redundancy, Verdicts};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Sums and minima over all partitions.
+#[derive(Default)]
+pub(super) struct PartitionStats {
+    pub(super) partitions: usize,
+    pub(super) with_quorum: usize,
+    pub(super) with_read_quorum: usize,
+    pub(super) with_write_quorum: usize,
+    pub(super) with_every_copy: usize,
+    pub(super) min_copies: Option<usize>,
+    pub(super) min_tolerated_zone_failures: Option<usize>,
+}
 
 pub(super) fn verdicts(facts: &Facts, stats: &PartitionStats, redundancy: Redundancy) -> Verdicts {
     let zone_losses = survivable_losses(facts, |id| facts.zone(id));

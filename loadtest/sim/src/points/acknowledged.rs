@@ -2,7 +2,7 @@
 //!
 //! The nodes' newest points together must have every object that clients read. After a scrub, a point must be readable or reported as damaged.
 
-use super::{MAX_LAG, extraction};
+use super::extraction;
 use crate::admin::AdminClient;
 use crate::clients::{BUCKET, SimContext};
 use crate::commands::Command;
@@ -18,6 +18,11 @@ use hayloft_storage::meta::{KeyRange, Space, View as _};
 use hayloft_storage::recovery::{self, Catalog, OnDamage, StateView};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The time for a scrub, and for the mirror to be written again after it.
+const TIMEOUT: Duration = Duration::from_mins(3);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 pub(super) async fn check(ctx: &SimContext) -> anyhow::Result<()> {
     let world = &ctx.world;
@@ -29,10 +34,10 @@ pub(super) async fn check(ctx: &SimContext) -> anyhow::Result<()> {
     for key in ctx.history.snapshot().keys() {
         objects.insert(key.clone(), ctx.get("t", 0, key, None).await?);
     }
-    let deadline = world.log.now() + world.knobs.workers.recovery_point_interval + 3 * MAX_LAG;
+    let deadline = world.log.now() + world.knobs.workers.recovery_point_interval + TIMEOUT;
     while let Err(error) = compare(world, &objects) {
         ensure!(world.log.now() < deadline, error);
-        tokio::time::sleep(MAX_LAG / 2).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     ctx.tally("points: compared with clients");
     Ok(())
