@@ -153,13 +153,19 @@ pub async fn start_wrapped(
     meta::format::claim(&*engine, &identity)?;
     apply_state_loss_bugs(&*engine, parts.planted)?;
 
-    let blocks = open_disks(&parts, identity).await?;
+    let (blocks, has_outdated_disk) = open_disks(&parts, identity).await?;
     let recording = RecordingEngine::new(engine);
     let engine: Arc<dyn Engine> = recording.clone();
 
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
     let (layout, staged) = layout_store.stored_layout().await;
 
+    if has_outdated_disk {
+        blocks.record_file_loss();
+        if layout.read_layout().parameters.replication_factor > 1 {
+            write_ahead::check_rolled_back_disks(&*engine, &blocks)?;
+        }
+    }
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
@@ -252,8 +258,9 @@ pub async fn start_wrapped(
     Ok(Running { node, background, server })
 }
 
-/// Opens the data disks, after comparing the database with their metadata mirrors. Either side may have been rolled back.
-async fn open_disks(parts: &Parts, identity: meta::Identity) -> anyhow::Result<blocks::BlockStore> {
+/// Opens the data disks, after comparing the database with their metadata mirrors. Either side may have been rolled back. Also returns
+/// whether a disk is older than the database.
+async fn open_disks(parts: &Parts, identity: meta::Identity) -> anyhow::Result<(blocks::BlockStore, bool)> {
     let Parts { engine, disks, .. } = parts;
     recovery::prepare(&**engine, disks, &identity, parts.planted)?;
     // The roster file was probably rolled back with the database, and may lack the key generation of the restored rows.
@@ -265,10 +272,7 @@ async fn open_disks(parts: &Parts, identity: meta::Identity) -> anyhow::Result<b
     }
     let has_outdated_disk = recovery::has_outdated_disk(&**engine, disks, &identity)?;
     let store = data_disks::open(engine, disks.clone(), identity, parts.blocks.clone(), &parts.env).await?;
-    if has_outdated_disk {
-        store.record_file_loss();
-    }
-    Ok(store)
+    Ok((store, has_outdated_disk))
 }
 
 fn empty_layout(replication_factor: usize) -> ActiveLayout {

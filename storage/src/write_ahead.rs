@@ -286,6 +286,17 @@ pub fn recover(
     Ok(recovery)
 }
 
+/// Marks the metadata as untrusted if a disk that was rolled back has lost records that were still to be replayed. Blocks the calling thread.
+pub(crate) fn check_rolled_back_disks(engine: &dyn Engine, blocks: &BlockStore) -> Result<(), MetaError> {
+    if read_checkpoints(engine, true)?.iter().any(|checkpoint| blocks.ends_before(checkpoint)) {
+        mark_untrusted(
+            engine,
+            "a data disk was rolled back after a crash, and has lost write-ahead records",
+        )?;
+    }
+    Ok(())
+}
+
 /// Returns the intact checkpoints.
 ///
 /// Without its checkpoint, a disk's records cannot be replayed: starting too early could restore rows whose tombstones have been garbage

@@ -1,4 +1,4 @@
-//! Scripted scenarios for two planted bugs that lose an acknowledged write, and that few seeds find.
+//! Scripted scenarios in which an acknowledged write could be lost.
 
 use super::admin::AdminClient;
 use super::clients::{BUCKET, SimContext};
@@ -59,6 +59,32 @@ fn without_syncs_a_power_cut_loses_acknowledged_objects() {
         assert!(survives_a_power_cut(None, len));
         assert!(!survives_a_power_cut(Some(Bug::NoFsync), len));
     }
+}
+
+/// Only nodes 0 and 1 acknowledge the writes. Node 0 has the last rows only in write-ahead records, which the rollback removes.
+#[test]
+fn a_data_disk_that_is_rolled_back_after_a_crash_causes_no_stale_read() {
+    with_nodes(None, 3, |ctx| async move {
+        let (world, image) = (&ctx.world, ctx.world.image(0));
+        world.crash(2, true, 0);
+        assert!(ctx.put("t", 0, "earlier", 100, 0).await);
+        world.background(0).unwrap().recovery.enable().await.unwrap();
+        sleep(MINUTE).await;
+        for key in ["first", "second", KEY] {
+            assert!(ctx.put("t", 0, key, BLOCK as u64 / 2, 0).await);
+        }
+        world.crash(0, true, 0);
+        world.crash(1, true, 0);
+        (0..world.knobs.disks).for_each(|disk| world.restore_data_disk(0, &image, disk));
+        world.start(0);
+        world.start(2);
+        sleep(MINUTE).await;
+        assert!(world.is_refilling(0));
+        assert!(!matches!(ctx.get("t", 0, KEY, None).await, Ok(State::Absent)));
+        world.start(1);
+        sleep(3 * MINUTE).await;
+        assert_ne!(ctx.get("t", 0, KEY, None).await.unwrap(), State::Absent);
+    });
 }
 
 /// Raises the replication factor from three to five. Then sends a deletion with the old epoch to two nodes, and returns how many acknowledge it. Two

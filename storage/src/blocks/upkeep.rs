@@ -6,11 +6,12 @@
 
 use super::disk_health::Health;
 use super::error::BlockError;
-use super::format::{BLOCKS, HEADER, plain_path};
-use super::index::{DiskId, Location};
+use super::format::{BLOCKS, HEADER, plain_path, segment_path};
+use super::index::{DiskAddress, DiskId, Location};
 use super::usage::SegmentUsage;
 use super::volume::Volume;
 use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth, SpaceLimit};
+use crate::disk::Access;
 use bytes::Bytes;
 use hayloft_common::fragment;
 use hayloft_common::hash::Hash;
@@ -178,6 +179,17 @@ impl BlockStore {
     pub fn redo_records_from(&self, from: &Location) -> Result<RedoRecords, BlockError> {
         let volume = self.volume(from)?;
         RedoRecords::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
+    }
+
+    /// Whether the segment that `position` is in is missing, or ends before it. Blocks its thread.
+    pub(crate) fn ends_before(&self, position: &Location) -> bool {
+        let (Ok(volume), DiskAddress::Packed { segment, offset }) = (self.volume(position), position.place)
+        else {
+            return false;
+        };
+        let len = volume.disk.open(&segment_path(segment), Access::Read).and_then(|file| file.len());
+        // The end of a disk may be the start of a segment that does not exist yet.
+        len.unwrap_or(HEADER as u64) < u64::from(offset) + u64::from(position.len)
     }
 
     /// Prepares the disks for shutdown by truncating unused preallocated space. No put may follow. Blocks its thread.

@@ -328,7 +328,7 @@ impl Service {
             && (error.is_lost_copy() || !self.node.blocks.store.is_readable(&location))
         {
             tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
-            self.background.check_blocks(&[block]).await?;
+            block_copies::queue_for_resync(&self.background, vec![block]).await?;
         }
         Ok(read?)
     }
@@ -367,7 +367,7 @@ impl Service {
     /// Queues a check of a block whose copy a gateway found missing or corrupt.
     pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> HandlerResult {
         self.node.control.check_placement(&placement_hash_of_block(&message.block))?;
-        self.background.check_blocks(&[message.block]).await?;
+        block_copies::queue_for_resync(&self.background, vec![message.block]).await?;
         reply(&())
     }
 }

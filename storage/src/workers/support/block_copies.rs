@@ -22,6 +22,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{StorageClass, placement_hash_of_block};
+use hayloft_proto_rpc::error::RpcError;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -444,22 +445,24 @@ async fn remove_file(node: &Node, block: Hash, disk: DiskId) -> Result<bool, Wor
     Ok(node.blocks.store.remove_orphan(disk, block).await?)
 }
 
-/// Queues the blocks that are not in the resync queue yet, and returns their number. Requeueing a block would restart its grace period.
-pub(crate) async fn queue_for_resync(background: &Background, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
+/// Queues the blocks that are not in the resync queue yet, and returns their number. Requeueing a block would restart its grace period,
+/// and hide for how long it has been missing.
+pub(crate) async fn queue_for_resync(background: &Background, blocks: Vec<Hash>) -> Result<u64, RpcError> {
     let node = &background.node;
     let tables = node.rows.plane()?.tables;
-    let unqueued = read_blocking(node, move |node| {
-        let view = node.rows.engine.snapshot();
-        let mut unqueued = Vec::new();
-        for block in blocks {
-            let key = Work::CheckBlock { block }.key(tables.partition(block.as_bytes()));
-            if view.get(Space::Queue, &key)?.is_none() {
-                unqueued.push(block);
+    let unqueued = node
+        .blocking(move |node| {
+            let view = node.rows.engine.snapshot();
+            let mut unqueued = Vec::new();
+            for block in blocks {
+                let key = Work::CheckBlock { block }.key(tables.partition(block.as_bytes()));
+                if view.get(Space::Queue, &key)?.is_none() {
+                    unqueued.push(block);
+                }
             }
-        }
-        Ok(unqueued)
-    })
-    .await?;
+            Ok(unqueued)
+        })
+        .await?;
     background.check_blocks(&unqueued).await?;
     Ok(unqueued.len() as u64)
 }
