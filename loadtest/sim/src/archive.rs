@@ -139,7 +139,7 @@ impl BucketClient {
 pub(super) struct Version {
     key: String,
     pub(super) content: ContentSpec,
-    put: PutDone,
+    pub(super) put: PutDone,
 }
 
 pub(super) struct Archive {

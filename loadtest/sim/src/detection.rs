@@ -20,7 +20,7 @@ pub struct BugsArgs {
     enough: std::num::NonZeroUsize,
 }
 
-/// Prints a line for each bug, and fails if no seed finds some. Must not be called on a tokio runtime.
+/// Prints a line for each bug with its first symptom, and fails if no seed finds some. Must not be called on a tokio runtime.
 pub fn run_bugs(args: &BugsArgs) -> anyhow::Result<()> {
     let bugs = if args.bugs.is_empty() { Bug::value_variants() } else { &args.bugs };
     let (remaining, missed) = (Mutex::new(bugs.iter()), Mutex::new(Vec::new()));
@@ -41,17 +41,22 @@ pub fn run_bugs(args: &BugsArgs) -> anyhow::Result<()> {
 }
 
 fn measure(bug: Bug, args: &BugsArgs) -> bool {
-    let mut tried = 0;
+    let (mut tried, mut symptom) = (0, None);
     let finds = |seed: &u64| {
         tried += 1;
-        !simulate(&Options::exposing(bug, *seed)).passed()
+        let report = simulate(&Options::exposing(bug, *seed));
+        let mut symptoms =
+            report.violations.iter().map(ToString::to_string).chain(report.faults.iter().cloned());
+        symptom = symptom.take().or_else(|| symptoms.next());
+        !report.passed()
     };
     let found: Vec<u64> = (args.seeds.0..args.seeds.1).filter(finds).take(args.enough.get()).collect();
     println!(
-        "{:32} {:3} %  {} of {tried} seeds: {found:?}",
+        "{:32} {:3} %  {} of {tried} seeds: {found:?}  {:.120}",
         name_of(&bug),
         100 * found.len() / tried,
-        found.len()
+        found.len(),
+        symptom.unwrap_or_default().replace('\n', " ")
     );
     !found.is_empty()
 }

@@ -257,7 +257,8 @@ impl Options {
                 | Bug::ReplicaFollowsLoss
         );
         let redundancy = if has_fragments { Redundancy::Coding } else { Redundancy::Copies };
-        Self { seed, bug: Some(bug), accidents, redundancy, ..Self::default() }
+        let fill = bug == Bug::FullDiskDropsPoints;
+        Self { seed, bug: Some(bug), accidents, fill, redundancy, ..Self::default() }
     }
 
     /// The arguments of `hayloft-loadtest sim` that make this run.

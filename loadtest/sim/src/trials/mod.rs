@@ -3,9 +3,11 @@
 //!
 //! Every run has a power cut. Some also roll back one directory of a node, reinstall a node, tear a write, or let one miss writes and check when the status counts it again.
 
+mod partitions;
+
 use super::archive::BucketClient;
 use super::clients::{Failure, SimContext};
-use super::content::{ContentSpec, body, read};
+use super::content::{ContentSpec, read};
 use super::faults::draw::any;
 use super::health::wait_for_nodes;
 use super::inspect;
@@ -18,7 +20,7 @@ use anyhow::{Context as _, bail, ensure};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Phase, Share, StagedChanges};
 use hayloft_common::schema::{StorageClass, placement_hash_of_block};
-use hayloft_gateway::data::{BodyChecks, DomainError, Precondition, PutObject};
+use hayloft_gateway::data::DomainError;
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +77,15 @@ async fn run(ctx: &SimContext, may_damage: bool) -> anyhow::Result<()> {
         (6, 3) if !world.knobs.is_indispensable(host) => {
             return trial.adoption(host).await.context("after an adoption");
         }
-        (7, 3) => return trial.torn_write(host).await.context("after a torn write"),
+        (7.., 3) => {
+            let result = match random.random_range(0..5) {
+                0 => trial.torn_write(host).await,
+                1 => trial.torn_delete(host).await,
+                2 => trial.torn_upload(host).await,
+                _ => trial.slow_swap(host, random.random_range(0..2)).await,
+            };
+            return result.context("after partitions");
+        }
         _ => return Ok(()),
     };
     trial.damage(host, damage).await.with_context(|| format!("after {damage:?} on {}", world.name(host)))
@@ -218,47 +228,6 @@ impl Trial<'_> {
             "the deleted [{deleted}] is read as {head:?}"
         );
         self.check_blocks(host, &blocks)
-    }
-
-    /// A write reaches only the zone of `host`. If it makes a create fail, the other two zones must refuse the next create too.
-    async fn torn_write(&self, host: HostId) -> anyhow::Result<()> {
-        self.begin("torn write");
-        let (world, gateway) = (self.world, self.world.gateway_hosts().start);
-        let mut was_refused = false;
-        for (zones, condition) in
-            [(0..1, None), (0..2, Some(Precondition::Absent)), (1..3, Some(Precondition::Absent))]
-        {
-            let is_reached =
-                |node| zones.clone().any(|step| world.zone(node) == (world.zone(host) + step) % 3);
-            let mut cut: Vec<_> =
-                world.hosts().flat_map(|from| world.storage_hosts().map(move |to| (from, to))).collect();
-            cut.retain(|(from, to)| from != to && (*from != gateway || !is_reached(*to)));
-            world.network.cut(&cut);
-            if condition.is_some() {
-                sleep(RECONNECT_TIME).await;
-            }
-            let (bucket, content) =
-                (self.client.bucket.clone(), ContentSpec::fresh("torn", self.ctx.history.generation(), 0));
-            let put = self.ctx.call(0, |daemon| async move {
-                let put = PutObject {
-                    bucket,
-                    key: "torn".into(),
-                    metadata: content.metadata(),
-                    checks: BodyChecks::default(),
-                    class: None,
-                };
-                daemon.gateway.objects.put_if(put, condition, false, body(&content, 0..0, 0)).await
-            });
-            let put = put.await;
-            ensure!(!was_refused || put.is_err(), "a create has succeeded after another was refused");
-            was_refused = matches!(put, Err(Failure::Domain(DomainError::PreconditionFailed { .. })));
-            // Drop the messages in flight.
-            for (from, to) in &cut {
-                world.network.reset(*from, *to);
-            }
-            world.network.heal(&cut);
-        }
-        self.heal().await
     }
 
     async fn outage(&mut self, host: HostId) -> anyhow::Result<()> {
