@@ -183,7 +183,7 @@ simulator)
     step "documentation"
     RUSTDOCFLAGS="--deny warnings" compile doc --no-deps -p hayloft-loadtest-sim
     step "more seeds of each workload"
-    cargo test --profile checked --locked -p hayloft-loadtest --test all -- --ignored sim_seeds
+    cargo test --profile checked --locked -p hayloft-loadtest --test all -- --ignored sim_seeds sim_planted
     step "new seeds"
     first=$(date +%s)
     cargo run --profile checked --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"

@@ -9,11 +9,26 @@ BASIC = """
     access access_paths admin beside boto3 checksums conditions conformance k2v
     malformed ownership quotas settings signatures
 """.split()
-# Files and tests that build foreign SDKs, or run for minutes. All that is in neither list is in the merge tier.
+# Files and tests that build foreign SDKs, measure load, or run for about a minute or more.
+# All that is in neither list is in the merge tier.
 RELEASE = [
     "acme",
+    "alerts",
+    "coding::objects_coded_in_every_way_survive_the_loss_of_each_zone",
+    "coding::the_benchmark_compares_the_classes",
+    "console_objects::a_large_upload_survives_a_killed_gateway_and_a_reload",
+    "disks::a_redundant_machine_survives_each_disk_and_grows",
+    "disks::copied_and_reinstalled_disks_fetch_only_the_difference",
+    "encryption::a_cluster_is_encrypted_under_load_and_with_crashes",
+    "encryption::a_conversion_explains_a_lack_of_space_and_resumes",
+    "encryption::a_conversion_leaves_no_plaintext_after_a_compaction",
+    "feed_faults::the_benchmark_measures_every_case",
     "homes",
+    "index_shards::writes_to_one_bucket_spread_over_twelve_nodes",
     "k2v_client",
+    "k2v_pollers",
+    "lost_blocks::a_purge_deletes_only_lost_data_and_acknowledges_what_it_must_keep",
+    "read_races::readers_see_only_the_winner_during_layout_changes",
     "sdks::go_sdks",
     "sdks::java_sdk_2",
     "sdks::javascript_sdk_3",

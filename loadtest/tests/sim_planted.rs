@@ -55,10 +55,11 @@ fn is_found(bug: Bug, first: Options, symptom: &str) {
 }
 
 macro_rules! planted {
-    ($($test:ident: $bug:ident, $first:expr, $symptom:literal;)*) => {
+    ($($(#[$attribute:meta])? $test:ident: $bug:ident, $first:expr, $symptom:literal;)*) => {
         const SEARCHED: &[Bug] = &[$(Bug::$bug),*];
         $(
             #[test]
+            $(#[$attribute])?
             fn $test() {
                 is_found(Bug::$bug, $first, $symptom);
             }
@@ -73,6 +74,7 @@ planted! {
     false_health: LagIgnored, tiny(), "as a copy, but it lacks";
     early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
+    #[ignore = "long: deploy/scripts/test.sh simulator"]
     read_of_refused_write: ReadUndecided, run(57, None), "which was refused";
     unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
     tries_stay: LeakAttempts, run(10, BRIEF), "nobody was told of";

@@ -335,14 +335,14 @@ fn drawn(seeds: Range<u64>) {
 }
 
 #[test]
-fn drawn_seeds_0_to_4_pass() {
-    drawn(0..5);
+fn drawn_seeds_0_to_1_pass() {
+    drawn(0..2);
 }
 
 #[test]
 #[ignore = "long: deploy/scripts/test.sh simulator"]
-fn drawn_seeds_5_to_9_pass() {
-    drawn(5..10);
+fn drawn_seeds_2_to_9_pass() {
+    drawn(2..10);
 }
 
 #[test]
@@ -385,7 +385,13 @@ fn is_deterministic(options: &Options) {
 
 #[test]
 fn the_same_seed_gives_the_same_log_in_two_processes() {
-    for seed in [3, 4, WITH_TARGETS] {
+    is_deterministic(&Options { seconds: Some(SECONDS), ..Options::drawn(WITH_TARGETS) });
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn more_seeds_give_the_same_log_in_two_processes() {
+    for seed in [3, 4] {
         is_deterministic(&Options { seconds: Some(SECONDS), ..Options::drawn(seed) });
     }
 }
