@@ -6,7 +6,7 @@ image: hayloft:0.4.0
 membership: ""
 
 storage:
-  # Each on a machine of its own, which is its zone.
+  # Each on a machine of its own, which is its zone. 0: only the gateways of `gateway.poolSecret`, for nodes that run elsewhere.
   nodes: 3
   # What each offers for data; its volume is as large.
   capacity: 100Gi
@@ -31,9 +31,14 @@ server:
   resources:
     requests: { cpu: 200m, memory: 512Mi }
 
-# Only for a shared secret.
+# A Deployment of gateways, for a pool or a shared secret.
 gateway:
+  # A secret whose key `token` is from `hayloft invite NAME --gateway --pool`. The pool then serves the release's S3 Service.
+  poolSecret: ""
   replicas: 2
+  # Above 0: autoscale between `replicas` and this number, at an average of `targetCpu`. It needs the metrics server.
+  maxReplicas: 0
+  targetCpu: 500m
   # More keys of the configuration, as variables: HAYLOFT_S3_API_ROOT_DOMAIN: .s3.example.org
   environment: {}
   resources:

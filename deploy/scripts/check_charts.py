@@ -29,6 +29,7 @@ SETTINGS: list[list[str]] = [
 ]
 # Nomad's default is 300 MB, which a gateway's waiting K2V polls alone can fill.
 MIN_NOMAD_MEMORY = {"storage": 512, "gateway": 1024, "server": 1536}
+READY = {"path": "/health/ready", "port": "admin"}
 SHARED_SECRET = ["--set", "membership=secret"]
 
 
@@ -50,9 +51,8 @@ def check_objects(objects: list[Object]) -> None:
         kubernetes_validate.validate(o, KUBERNETES, strict=True)
         assert "helm.sh/hook" not in o["metadata"].get("annotations", {}), "a hook would deadlock `helm install --wait`"
     storage, gateway = (only(objects, kind)["spec"]["template"] for kind in ("StatefulSet", "Deployment"))
-    # `/health` describes the cluster, so one partition without a quorum would take all gateways out of the Service.
     (container,) = gateway["spec"]["containers"]
-    assert container["readinessProbe"].get("tcpSocket") == {"port": "s3"}, container["readinessProbe"]
+    assert container["readinessProbe"]["httpGet"] == READY, container["readinessProbe"]
     assert storage["spec"]["securityContext"].get("fsGroupChangePolicy") == "OnRootMismatch"
     budgets = [o["spec"] for o in objects if o["kind"] == "PodDisruptionBudget"]
     for pod in (storage, gateway):
@@ -73,7 +73,19 @@ def check_server(*settings: str) -> None:
     ]
     assert variables["HAYLOFT_MEMBERS"] == ",".join(addresses), variables
     assert container["command"][:2] == ["hayloft", "server"] and "rpc_secret" not in str(objects)
-    assert container["readinessProbe"]["tcpSocket"] == {"port": "s3"}
+    assert container["readinessProbe"]["httpGet"] == READY
+
+
+def check_pool(nodes: int, *options: str) -> None:
+    objects = render("--set", f"storage.nodes={nodes},gateway.poolSecret=pool,gateway.maxReplicas=5", *options)
+    for o in objects:
+        kubernetes_validate.validate(o, KUBERNETES, strict=True)
+    names = [(o["kind"], o["metadata"]["name"]) for o in objects]
+    assert len(set(names)) == len(names) and (("StatefulSet", "hay-server") in names) == bool(nodes), names
+    assert {("PodDisruptionBudget", "hay-gateway"), ("HorizontalPodAutoscaler", "hay-gateway")} <= set(names), names
+    gateways = only(objects, "Deployment")["spec"]
+    assert "replicas" not in gateways and "rpc_secret" not in str(objects)
+    assert gateways["template"]["spec"]["volumes"] == [{"name": "secrets", "secret": {"secretName": "pool"}}]
 
 
 def check_upgrades() -> None:
@@ -115,6 +127,10 @@ def main() -> None:
         print(f"{len(objects)} objects are right with {settings}")
     check_upgrades()
     check_objects(render("--set", "existingSecret=mine"))
+    check_pool(0)
+    check_pool(0, "--is-upgrade")
+    check_pool(3, "--is-upgrade")
+    kubernetes_validate.validate(yaml.safe_load((DEPLOY / "examples/sidecar.yaml").read_text()), KUBERNETES, strict=True)
     check_server()
     check_server("--is-upgrade", "--set", "membership=roster,storage.nodes=5,server.existingSecret=mine")
     check_job(DEPLOY / "nomad/hayloft.nomad.hcl", "server", 'members=["192.0.2.1", "192.0.2.2", "192.0.2.3"]')

@@ -60,8 +60,8 @@ client_tools() {
     for tool in rclone s3cmd restic pebble strace npm; do
         command -v $tool >/dev/null || missing+=("$tool")
     done
-    # The routers of the tests with several homes. Installing nftables enables no firewall.
-    for tool in nft:nftables conntrack:conntrack ip:iproute2; do
+    # The routers of the tests with several homes, and a load balancer. Installing them enables no firewall, and opens no port.
+    for tool in nft:nftables conntrack:conntrack ip:iproute2 haproxy:haproxy; do
         PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
     done
     command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)

@@ -183,6 +183,16 @@ export function reviewCard(review, { changed }) {
 }
 
 /**
+ * @param {Api.Machine} machine
+ * @returns {{tone: import("./ui.js").Tone, text: string}}
+ */
+function machineState({ removed, isUp, poolSize }) {
+  if (removed) return REMOVED;
+  if (typeof poolSize === "number") return { tone: isUp ? "good" : "info", text: `${poolSize} running` };
+  return isUp ? { tone: "good", text: "Up" } : { tone: "bad", text: "Down" };
+}
+
+/**
  * The invitations, and the machines that have no row among the storage nodes.
  * @param {import("./cluster.js").View} view
  */
@@ -191,16 +201,17 @@ export function otherMachinesCard(view) {
   if (!roster) return null;
   const others = roster.machines.filter(({ node }) => !status.nodes.some(({ id }) => id === node));
   const machines = others.map((machine) => {
-    const { name, zone, node, gateway, removed, isUp } = machine;
+    const { name, zone, node, gateway, removed, poolSize } = machine;
+    const own = typeof poolSize === "number" ? "This pool" : "This machine";
     const announced = gateways.find(({ id }) => id === gateway);
     return [
-      h("span", { class: "row" }, h("strong", {}, name), gateway === roster.gatewayId && badge("This machine")),
+      h("span", { class: "row" }, h("strong", {}, name), gateway === roster.gatewayId && badge(own)),
       [
-        stateLabel(removed ? REMOVED : isUp ? { tone: "good", text: "Up" } : { tone: "bad", text: "Down" }),
+        stateLabel(machineState(machine)),
         announced && h("small", {}, announced.isUp ? `Version ${announced.version}` : lastSeen(announced)),
       ],
       zone,
-      kindOf(machine),
+      typeof poolSize === "number" ? "Gateway pool" : kindOf(machine),
       !removed && removalButton("Remove", `Remove ${name}`, node ?? gateway ?? name, view),
     ];
   });

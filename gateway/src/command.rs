@@ -1,8 +1,8 @@
 //! `hayloft-gateway`: reads its configuration file and runs a gateway until SIGTERM or Ctrl-C.
 
-use crate::daemon;
 use crate::http::acme::Acme;
 use crate::http::tls::{Tls, TlsFiles};
+use crate::{credentials, daemon};
 use clap::Parser;
 use hayloft_common::config::GatewayConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
@@ -52,6 +52,9 @@ fn raise_open_file_limit() {
 async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     if let (Some(certificate), Some(key)) = (config.s3_api.tls_cert.clone(), config.s3_api.tls_key.clone()) {
         Tls::load(&Env::real(), TlsFiles { certificate, key }).await?;
+    }
+    if credentials::pool_secret(config)?.is_some() {
+        return Ok(());
     }
     Acme::open(&Env::real(), &config.s3_api).await?;
     match &config.identity_file {

@@ -6,6 +6,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 pub mod command;
+mod credentials;
 pub mod daemon;
 
 pub use hayloft_gateway_admin as admin;

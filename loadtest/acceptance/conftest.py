@@ -34,6 +34,8 @@ AWS = [sys.executable, "-m", "awscli"]
 
 # The SDKs' models are millions of objects that stay; looking through them again and again takes a tenth of Python's time.
 gc.set_threshold(100_000)
+# Only the tests of pools have a load balancer to wait for.
+os.environ["HAYLOFT_SHUTDOWN_DELAY"] = "0s"
 
 
 def pytest_configure(config: pytest.Config) -> None:

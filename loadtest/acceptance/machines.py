@@ -16,6 +16,7 @@ Word = str | int | pathlib.Path
 Result = subprocess.CompletedProcess[str]
 # A variable of the developer's shell must not choose the cluster or its keys.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("HAYLOFT_")}
+ENVIRONMENT["HAYLOFT_SHUTDOWN_DELAY"] = "0s"
 
 
 def hayloft(*words: Word, env: dict[str, str] | None = None) -> Result:

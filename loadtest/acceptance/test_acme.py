@@ -28,6 +28,7 @@ import boto3
 import pytest
 from conftest import BIN, Cluster, wait_for
 from cryptography import x509
+from pools import Pool
 from ports import free_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("pebble"), reason="pebble is not installed")
@@ -513,3 +514,25 @@ def test_check_finds_unusable_files_and_writes_nothing(gateway: Gateway) -> None
     ]:
         checked = gateway.check(**valid | keys)
         assert checked.returncode == 1 and message in checked.stderr, checked.stderr
+
+
+def test_a_pool_orders_one_certificate_and_any_gateway_answers_the_ca(
+    own_cluster: Cluster, pebble: Pebble, tmp_path: pathlib.Path
+) -> None:
+    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
+    client = Gateway(tmp_path, own_cluster.start(), pebble)
+    keys = client.keys | {"acme_state_dir": "/proc/unwritable"}
+    acme = {f"HAYLOFT_S3_API_{key.upper()}": json.dumps(value) for key, value in keys.items()}
+    with Pool(own_cluster, **acme) as pool:
+        # The first gateway keeps the lease while the CA is down, and the CA reaches only the second.
+        first = pool.start()
+        wait_for(lambda: "ACME failed" in first.log.read_text())
+        second = pool.start(pebble.validation_port)
+        pebble.start()
+        wait_for(lambda: "obtained a certificate" in first.log.read_text())
+        second.kill()
+        pool.start(pebble.validation_port)
+        assert client.certificate(pebble.root) and pebble.orders() == 1
+        Pool(own_cluster).remove()
+        pool.start()
+        wait_for(lambda: pebble.orders() == 2)

@@ -23,6 +23,7 @@ from shares import eventually
 USER, PASSWORD = "backup@example.org", "Winter2026! p@ss#word$1"
 KEY = {"HAYLOFT_ACCESS_KEY": USER, "HAYLOFT_SECRET_KEY": PASSWORD}
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("HAYLOFT", "MINIO"))}
+ENVIRONMENT["HAYLOFT_SHUTDOWN_DELAY"] = "0s"
 
 
 class Server:
@@ -340,3 +341,18 @@ def test_members_form_a_cluster_by_themselves_and_never_a_second(new_server: New
     wait_for(lambda: count_objects(servers[1]) == 3, 10)
     first.dir.rename(first.dir.with_name("lost"))
     assert "already have a cluster" in first.fails(**variables(first))
+
+
+def test_a_discarded_server_gets_no_data(new_server: NewServer) -> None:
+    paris = new_server()
+    paris.start(HAYLOFT_PUBLIC_ADDRESS=paris.rpc, **KEY).ready()
+    tokens = [json.loads(paris.run("invite", name, "--gateway", "--json"))["token"] for name in ("edge", "pod")]
+    edge = new_server("edge")
+    edge.options.append("--no-storage")
+    assert "needs a cluster to join" in edge.fails()
+    assert edge.start(HAYLOFT_JOIN_TOKEN=tokens[0]).ready().client().list_buckets()["Buckets"] == []
+    assert len(edge.daemons()) == 1 and "no changes are staged" in paris.run("layout", "apply", "--version", "2", code=1)
+
+    new_server("pod").start(HAYLOFT_JOIN_TOKEN=tokens[1]).ready().stop()
+    assert "is down: pod" in paris.run("layout", "apply", "--version", "2", code=1)
+    assert json.loads(paris.run("layout", "apply", "--version", "2", "--force", "--json"))["layout"]["version"] == 2

@@ -89,6 +89,7 @@ pub fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine>
             bridge_only: node.is_some_and(|node| node.role == MemberRole::Bridge),
             pending: members.iter().any(|member| member.role == MemberRole::PendingGateway),
             witness: false,
+            pool_size: roster.is_pool(first.id).then_some(0),
             removed: roster.is_removed(first.id),
             is_up: members.iter().all(|member| is_up(member.id)),
         })

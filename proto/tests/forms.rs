@@ -63,6 +63,7 @@ fn message_and_reply_encodings_are_stable() {
         membership::ReadStatus,
         membership::ReadReport,
         membership::AnnounceGateway,
+        membership::DeregisterGateway,
         membership::ListGateways,
         membership::SyncRoster,
         membership::MergeRoster,

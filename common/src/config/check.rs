@@ -113,7 +113,7 @@ impl Check<'_> {
     ) -> Option<RpcSecret> {
         self.optional_path("roster_file", roster_file);
         let before = self.problems.len();
-        let source = Source { key: "rpc_secret", env: "HAYLOFT_RPC_SECRET", inline, file };
+        let source = Source::rpc_secret(inline, file);
         let Some(text) = self.secret("rpc_secret", &source) else {
             if self.problems.len() == before && roster_file.is_none() {
                 let text = "no secret is set, and no `roster_file`: run `hayloft init` or `hayloft join`, or set `rpc_secret_file`, `rpc_secret`, HAYLOFT_RPC_SECRET_FILE or HAYLOFT_RPC_SECRET (64 hexadecimal digits, the same on every node; `openssl rand -hex 32`)";

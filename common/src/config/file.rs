@@ -37,7 +37,8 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
         Err(error)
             if error.kind() == ErrorKind::NotFound
                 && path == Path::new(T::DEFAULT_PATH)
-                && !Variables::read(&T::known_keys(), env).is_empty() =>
+                && (!Variables::read(&T::known_keys(), env).is_empty()
+                    || env(secret::JOIN_TOKEN).is_some()) =>
         {
             return parse_with_keys("", env).map_err(fail);
         }

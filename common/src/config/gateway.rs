@@ -11,7 +11,7 @@ use super::problem::{ConfigError, Problem};
 use super::reload::Loaded;
 use super::rpc_secret::RpcSecret;
 use super::s3_api::S3ApiConfig;
-use super::secret::{Secret, Source};
+use super::secret::{JOIN_TOKEN, Secret, Source};
 use super::size::{de_duration, de_usize, format_duration, format_size};
 use crate::layout::ConsistencyMode;
 use crate::limits::{
@@ -29,7 +29,9 @@ use std::time::Duration;
 pub struct GatewayConfig {
     /// The gateway's zone, whose replicas it prefers. If unset, it prefers those with the lowest round-trip time.
     pub zone: Option<String>,
-    /// Storage nodes to connect to at startup; the other nodes are discovered through them. At least one is required.
+    /// Storage nodes to connect to at startup; the other nodes are discovered through them. At least one is required,
+    /// except in a pool.
+    #[serde(default)]
     pub storage_peers: Vec<Peer>,
     /// The cluster's secret as 64 hexadecimal digits; prefer `rpc_secret_file`.
     rpc_secret: Option<Secret>,
@@ -37,6 +39,11 @@ pub struct GatewayConfig {
     rpc_secret_file: Option<PathBuf>,
     /// The file with the roster: the signed list of members, which the daemon keeps up to date. If it is set, no cluster secret is needed.
     pub roster_file: Option<PathBuf>,
+    /// A file with the secret of a gateway pool. It is used if the gateway has neither a roster file nor a cluster secret.
+    join_token_file: Option<PathBuf>,
+    /// How long the gateway keeps serving after it has failed its readiness check at shutdown.
+    #[serde(default = "default_shutdown_delay", deserialize_with = "de_duration")]
+    pub shutdown_delay: Duration,
     /// The file with the limits for traffic to other zones. For the default, see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. If unset, a new key is generated at each start.
@@ -92,6 +99,8 @@ pub struct GatewayConfig {
     pub trace: TraceConfig,
     #[serde(skip)]
     resolved_rpc_secret: Option<RpcSecret>,
+    #[serde(skip)]
+    resolved_pool_secret: Option<Secret>,
 }
 
 /// When to relay blocks: the gateway sends only the copies that a write quorum needs, and storage nodes forward the rest.
@@ -299,6 +308,10 @@ fn default_inline_max() -> usize {
     DEFAULT_INLINE_MAX
 }
 
+fn default_shutdown_delay() -> Duration {
+    Duration::from_secs(3)
+}
+
 fn default_block_ram() -> usize {
     128 << 20
 }
@@ -326,9 +339,35 @@ impl GatewayConfig {
         Self { storage_peers, resolved_rpc_secret: Some(rpc_secret), ..defaults }
     }
 
-    /// The cluster's secret; `None` only with `roster_file`.
+    /// The cluster's secret; `None` only with `roster_file`, or in a pool.
     pub fn rpc_secret(&self) -> Option<&RpcSecret> {
         self.resolved_rpc_secret.as_ref()
+    }
+
+    pub fn pool_secret(&self) -> Option<&Secret> {
+        self.resolved_pool_secret.as_ref()
+    }
+
+    /// A machine that has joined may still have its used token in the environment, so its own credentials come first.
+    fn resolve_credentials(&mut self, check: &mut Check<'_>) {
+        let (inline, file) = (self.rpc_secret.as_ref(), self.rpc_secret_file.as_deref());
+        let token = Source {
+            key: "join_token",
+            env: JOIN_TOKEN,
+            inline: None,
+            file: self.join_token_file.as_deref(),
+        };
+        if token.is_set(check.env)
+            && self.roster_file.is_none()
+            && !Source::rpc_secret(inline, file).is_set(check.env)
+        {
+            self.resolved_pool_secret = check.secret("join_token", &token).map(Secret::new);
+            return;
+        }
+        if self.storage_peers.is_empty() {
+            check.fail("storage_peers", "at least one storage node is required, as \"HOST:PORT\"".into());
+        }
+        self.resolved_rpc_secret = check.rpc_secret(inline, file, self.roster_file.as_deref());
     }
 
     /// The networks whose forwarding headers are trusted.
@@ -364,6 +403,7 @@ impl GatewayConfig {
             check.range(path, value, Duration::from_secs(1), Duration::from_hours(1), format_duration);
         }
         let (min, max) = (Duration::ZERO, Duration::from_mins(1));
+        check.range("shutdown_delay", self.shutdown_delay, min, max, format_duration);
         check.range("cache.control_max_age", self.cache.control_max_age, min, max, format_duration);
     }
 
@@ -451,9 +491,7 @@ impl File for GatewayConfig {
         if self.zone.as_deref().is_some_and(|zone| zone.trim().is_empty()) {
             check.fail("zone", "the zone name is empty: remove the key to prefer the nearest copy".into());
         }
-        if self.storage_peers.is_empty() {
-            check.fail("storage_peers", "at least one storage node is required, as \"HOST:PORT\"".into());
-        }
+        self.resolve_credentials(check);
         self.check_sizes(check);
         self.check_s3(check);
         check.optional_path("identity_file", self.identity_file.as_deref());
@@ -468,11 +506,6 @@ impl File for GatewayConfig {
         self.log.check(check);
         self.trace.check(check);
         self.console.validate_and_resolve(check);
-        self.resolved_rpc_secret = check.rpc_secret(
-            self.rpc_secret.as_ref(),
-            self.rpc_secret_file.as_deref(),
-            self.roster_file.as_deref(),
-        );
         if self.roster_file.is_some() && self.identity_file.is_none() {
             check
                 .fail("roster_file", "the roster knows a gateway by its key: set `identity_file` too".into());

@@ -9,6 +9,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub(super) const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
+
 /// Reads a variable of the environment; replaced in tests.
 pub type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -74,12 +76,13 @@ pub(super) fn check_mode(path: &Path) -> Result<(), SecretError> {
     Ok(())
 }
 
-/// Whether a container platform put the file there: Docker below `/run/secrets`, Kubernetes on a read-only tmpfs. (Read-only alone is not enough:
-/// `/nix/store` is read-only too.)
+/// Whether a container platform put the file there: Docker below `/run/secrets`, Kubernetes behind its link `..data` or on a read-only tmpfs.
+/// (Read-only alone is not enough: `/nix/store` is read-only too.)
 fn is_container_secret(path: &Path) -> bool {
     use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
     const TMPFS: i128 = 0x0102_1994;
     path.starts_with("/run/secrets")
+        || path.read_link().is_ok_and(|target| target.starts_with("..data"))
         || statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
             && statfs(path).is_ok_and(|system| i128::from(system.f_type) == TMPFS)
 }
@@ -105,7 +108,16 @@ pub(super) struct Source<'a> {
     pub(super) file: Option<&'a Path>,
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    pub(super) fn rpc_secret(inline: Option<&'a Secret>, file: Option<&'a Path>) -> Self {
+        Self { key: "rpc_secret", env: "HAYLOFT_RPC_SECRET", inline, file }
+    }
+
+    /// Whether the secret is configured, even if it cannot be read.
+    pub(super) fn is_set(&self, env: EnvVars<'_>) -> bool {
+        !matches!(self.resolve(env, true), Ok(None))
+    }
+
     /// The secret, or `None` if it is set nowhere.
     pub(super) fn resolve(
         &self,

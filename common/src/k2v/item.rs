@@ -13,6 +13,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The superseded writers that a token always has. They may still run, and would resend the values that a token does not cover.
+const RECENT_WRITERS: usize = 4;
+
 /// One writer's live values, and the time up to which its values are superseded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterState {
@@ -141,11 +144,26 @@ impl Item {
         if surplus == 0 {
             return;
         }
+        for (_, writer) in self.idle_writers().into_iter().take(surplus) {
+            self.writers.remove(&writer);
+        }
+    }
+
+    /// The writers without a value, oldest first.
+    fn idle_writers(&self) -> Vec<(u64, WriterId)> {
         let idle = self.writers.iter().filter(|(_, state)| state.values.is_empty());
         let mut idle: Vec<(u64, WriterId)> = idle.map(|(writer, state)| (state.up_to, *writer)).collect();
         idle.sort_unstable();
-        for (_, writer) in idle.into_iter().take(surplus) {
-            self.writers.remove(&writer);
+        idle
+    }
+
+    /// Shortens the causality token of an item that was read, by omitting old writers. `is_settled` tells whether a write quorum knows that
+    /// a writer is superseded up to a time. Every read then learns that without the token.
+    pub fn omit_settled_writers(&mut self, is_settled: impl Fn(WriterId, u64) -> bool) {
+        for (up_to, writer) in self.idle_writers().into_iter().rev().skip(RECENT_WRITERS) {
+            if is_settled(writer, up_to) {
+                self.writers.remove(&writer);
+            }
         }
     }
 

@@ -4,6 +4,7 @@ cannot look at the cluster takes the older kind. */}}
 {{- if .Values.membership -}}
 {{- if not (has .Values.membership (list "roster" "secret")) }}{{ fail "membership must be roster, secret or empty" }}{{ end -}}
 {{- if eq .Values.membership "secret" }}true{{ end -}}
+{{- else if and .Values.gateway.poolSecret (not (lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-storage"))) -}}
 {{- else if lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-server") -}}
 {{- else if or .Release.IsUpgrade .Values.existingSecret (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "meta-" .Release.Name "-storage-0")) -}}
 true
@@ -11,7 +12,7 @@ true
 {{- end }}
 
 {{- define "hayloft.secret" -}}
-{{ .Values.existingSecret | default .Release.Name }}
+{{ .Values.gateway.poolSecret | default .Values.existingSecret | default .Release.Name }}
 {{- end }}
 
 {{- define "hayloft.peers" -}}

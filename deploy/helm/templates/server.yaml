@@ -1,4 +1,4 @@
-{{- if not (include "hayloft.usesSharedSecret" .) }}
+{{- if and (int .Values.storage.nodes) (not (include "hayloft.usesSharedSecret" .)) }}
 {{- $name := print .Release.Name "-server" }}
 {{- $domain := print $name "." .Release.Namespace ".svc" }}
 {{- $server := .Values.server }}
@@ -16,6 +16,7 @@ data:
   admin_token: {{ if $known }}{{ $known.data.admin_token }}{{ else }}{{ randBytes 32 | b64dec | printf "%x" | b64enc }}{{ end }}
 ---
 {{- end }}
+{{- if not .Values.gateway.poolSecret }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,6 +27,7 @@ spec:
     - { name: s3, port: 3900 }
     - { name: k2v, port: 3904 }
 ---
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -101,8 +103,7 @@ spec:
             - { name: rpc, containerPort: 3901 }
             - { name: admin, containerPort: 3903 }
             - { name: k2v, containerPort: 3904 }
-          # Not /health: it describes the cluster, so one partition without a quorum would take every pod out of the Service.
-          readinessProbe: { tcpSocket: { port: s3 }, periodSeconds: 2 }
+          readinessProbe: { httpGet: { path: /health/ready, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ toJson $server.resources }}
           volumeMounts:
             - { name: data, mountPath: /data }

@@ -12,9 +12,9 @@ use hayloft_common::telemetry::metric::ApiMetrics;
 use hayloft_common::telemetry::totals::RequestTotals;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::membership::bandwidth::Bandwidth;
-use hayloft_proto::membership::gateways::{Directory, GatewayKey, STEP, merge_samples};
+use hayloft_proto::membership::gateways::{Directory, GatewayKey, RETENTION, STEP, merge_samples};
 use hayloft_proto::message::membership::{
-    AnnounceGateway, GatewayInfo, GatewayRecord, ListGateways, TrafficSamples,
+    AnnounceGateway, DeregisterGateway, GatewayInfo, GatewayRecord, ListGateways, TrafficSamples,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +71,7 @@ struct LastBroadcast {
     nodes: BTreeSet<NodeId>,
     /// The number of announcement intervals since the broadcast.
     rounds_ago: u32,
+    zone: Option<String>,
 }
 
 /// The index of the traffic sample whose interval contains `wall_ms`.
@@ -107,6 +108,18 @@ impl Announcer {
         self.announce(TrafficSamples::new(), &mut LastBroadcast::default()).await;
     }
 
+    /// Takes this gateway off the nodes' lists. [`Announcer::run`] must have ended. A node that misses this sees the gateway go silent.
+    pub async fn deregister(&self) {
+        let (cluster, request) = (self.membership.cluster(), DeregisterGateway { info: self.info.clone() });
+        join_all(
+            self.membership
+                .connected_nodes()
+                .into_iter()
+                .map(|node| cluster.request(node, &request, DEADLINE)),
+        )
+        .await;
+    }
+
     /// Samples the traffic and announces it periodically. Never returns.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
@@ -133,7 +146,12 @@ impl Announcer {
 
     async fn announce(&self, traffic: TrafficSamples, last_broadcast: &mut LastBroadcast) {
         let bandwidth = Some(self.bandwidth.report());
-        let announcement = &AnnounceGateway { info: self.info.clone(), traffic, bandwidth };
+        let zone = self.info.zone.clone().or_else(|| self.membership.cluster().update_zones());
+        let announcement = &AnnounceGateway {
+            info: GatewayInfo { zone: zone.clone(), ..self.info.clone() },
+            traffic,
+            bandwidth,
+        };
         self.own.record(announcement.clone(), self.env.now());
         let nodes = self.membership.connected_nodes();
         let is_small = self.membership.peers().len() <= READ_FAN_OUT;
@@ -142,6 +160,7 @@ impl Announcer {
             .traffic
             .values()
             .all(|sample| sample.requests == 0 && sample.sent_bytes == 0 && sample.received_bytes == 0)
+            && zone == last_broadcast.zone
             && !self.is_outside_roster()
             && INTERVAL * last_broadcast.rounds_ago
                 < if is_small { IDLE_INTERVAL } else { IDLE_INTERVAL_LARGE }
@@ -154,7 +173,7 @@ impl Announcer {
         }
         let accepted = join_all(nodes.iter().map(|node| self.send(*node, announcement))).await;
         let nodes = nodes.into_iter().zip(accepted).filter_map(|(node, accepted)| accepted.then_some(node));
-        *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
+        *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0, zone };
     }
 
     /// Whether this gateway is missing from the roster (the signed membership list), and so still needs the cluster secret. Such a gateway
@@ -174,10 +193,15 @@ impl Announcer {
         self.info.id
     }
 
+    pub(super) fn is_self(&self, info: &GatewayInfo) -> bool {
+        self.info.is_same_process(info)
+    }
+
     pub(super) fn wall_millis(&self) -> u64 {
         self.env.wall_millis()
     }
 
+    /// Gateways that are not expected back are included only `with_traffic`.
     pub(super) async fn gateways(&self, with_traffic: bool) -> Gateways {
         let (cluster, request) = (self.membership.cluster(), ListGateways { with_traffic });
         let mut replies = Vec::new();
@@ -191,7 +215,13 @@ impl Announcer {
         let is_cluster_wide = !replies.is_empty();
         let own = self.own.list(with_traffic, self.env.now());
         let own = own.into_iter().map(|record| GatewayRecord { silent_secs: 0, ..record });
-        Gateways { records: merge(own.chain(replies.into_iter().flatten())), is_cluster_wide }
+        let (mut records, roster) =
+            (merge(own.chain(replies.into_iter().flatten())), cluster.pool().trust().roster());
+        records.retain(|record| {
+            let is_pool = roster.as_ref().is_some_and(|roster| roster.is_pool(record.info.id));
+            with_traffic || record.silent_secs < if is_pool { DOWN_AFTER_SECS } else { RETENTION.as_secs() }
+        });
+        Gateways { records, is_cluster_wide }
     }
 }
 

@@ -23,6 +23,7 @@ mod monitor;
 mod next_steps;
 pub(crate) mod problem;
 mod problems;
+pub(crate) mod readiness;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;

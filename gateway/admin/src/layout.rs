@@ -101,10 +101,18 @@ impl Admin {
         }
     }
 
-    pub(super) async fn apply_layout(&self, request: ApplyClusterLayout) -> AdminResult<AppliedLayout> {
+    pub(super) async fn apply_layout(
+        &self,
+        request: ApplyClusterLayout,
+        force: bool,
+    ) -> AdminResult<AppliedLayout> {
         self.refresh_usage(&self.membership.cluster().layout()).await;
-        let applied =
-            self.layout.apply_if(request.version, |before, next| self.check_usage(before, next)).await;
+        let began = self.membership.cluster().env().now();
+        let check = |before: &ActiveLayout, next: &Layout| {
+            self.check_usage(before, next)?;
+            if force { Ok(()) } else { self.check_new_roles(before.newest(), next, began) }
+        };
+        let applied = self.layout.apply_if(request.version, check).await;
         let Applied { layout, previous, explanation, active } =
             applied.map_err(|error| self.add_witness_names(self.explain_unknown_node(error)))?;
         let state = match active.phase {
@@ -118,6 +126,26 @@ impl Admin {
             state,
             statistics: Some(explanation.statistics),
         })
+    }
+
+    /// Rejects a new or larger role for a node that has not answered since `began`. Applying a layout begins with a call to every node.
+    fn check_new_roles(&self, before: &Layout, next: &Layout, began: Duration) -> Result<(), ApplyError> {
+        let pool = self.membership.cluster().pool();
+        let down = next.roles.iter().filter(|(node, role)| {
+            let old = before.roles.get(node);
+            old.is_none_or(|old| {
+                old.zone != role.zone || old.capacity < role.capacity || old.witness != role.witness
+            }) && pool.peer_stats(**node).last_answer < Some(began)
+        });
+        let names: Vec<String> = down.map(|(node, _)| self.name_of(*node)).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(ApplyError::BadRequest(format!(
+            "the layout was not applied, because it gives data to a node that is down: {}. Start it, or drop its staged role with `hayloft \
+             layout remove` or `hayloft layout revert`. `hayloft layout apply --force` applies it anyway, which can stop uploads until the node returns",
+            names.join(", ")
+        )))
     }
 
     /// Refreshes the node reports for [`Self::check_usage`]. This is needed only before the first layout, or with erasure coding or a

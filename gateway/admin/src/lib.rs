@@ -41,6 +41,7 @@ mod targets;
 mod tokens;
 mod watch;
 
+use crate::health::readiness;
 use crate::layout_changes::{ApplyError, LayoutManager};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -284,6 +285,8 @@ impl Admin {
     async fn route(&self, path: &str, request: Request<RequestBody>) -> AdminResult<Response<ResponseBody>> {
         match (request.method(), path) {
             (&Method::GET, "/health") => return Ok(self.health()),
+            (&Method::GET | &Method::HEAD, readiness::READY_PATH) => return Ok(self.monitor.readiness()),
+            (&Method::GET | &Method::HEAD, readiness::LIVE_PATH) => return Ok(readiness::liveness()),
             (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request)).await,
             (&Method::GET, openapi::PATH) => {
                 return Ok(response(StatusCode::OK, "application/json", OPENAPI.clone()));
@@ -383,7 +386,7 @@ impl Admin {
             Endpoint::GetClusterLayoutHistory => json(&self.layout_history().await?),
             Endpoint::UpdateClusterLayout => json(&self.update_layout(call.json()?).await?),
             Endpoint::PreviewClusterLayoutChanges => json(&self.preview_layout().await?),
-            Endpoint::ApplyClusterLayout => json(&self.apply_layout(call.json()?).await?),
+            Endpoint::ApplyClusterLayout => json(&self.apply_layout(call.json()?, call.flag("force")).await?),
             Endpoint::RevertClusterLayout => json(&self.revert_layout().await?),
             Endpoint::ClusterLayoutSkipDeadNodes => json(&self.skip_dead_nodes(call.json()?).await?),
             Endpoint::PlanCluster => json(&self.plan(call.json()?).await?),

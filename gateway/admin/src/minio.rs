@@ -1,8 +1,9 @@
-//! MinIO compatibility on the S3 port: serves MinIO's health check URLs, and rejects calls to MinIO's admin API with an explicit error.
+//! Serves Hayloft's and MinIO's health check URLs on the S3 port, and rejects calls to MinIO's admin API with an explicit error.
 //!
 //! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket takes precedence.
 
 use crate::health::Monitor;
+use crate::health::readiness::{LIVE_PATH, READY_PATH, liveness};
 use futures::future::BoxFuture;
 use hayloft_gateway_api::pipeline::host_of;
 use hayloft_gateway_data::Gateway;
@@ -22,6 +23,8 @@ const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"This server is
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
+    GatewayLive,
+    GatewayReady,
     Live,
     Ready,
     /// Whether this machine may be stopped.
@@ -35,6 +38,8 @@ fn route(request: &Parts) -> Option<Route> {
         return Some(Route::Admin);
     }
     let route = match (path.trim_end_matches('/'), request.uri.query()) {
+        (LIVE_PATH, None) => Route::GatewayLive,
+        (READY_PATH, None) => Route::GatewayReady,
         ("/minio/health/live", None) => Route::Live,
         ("/health" | "/minio/health/ready", None) => Route::Ready,
         ("/minio/health/cluster" | "/minio/health/cluster/read", query) => match query {
@@ -65,6 +70,8 @@ impl<H: Handler> WithMinioPaths<H> {
     fn respond(&self, route: Route) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::Empty);
         *response.status_mut() = match route {
+            Route::GatewayLive => return liveness(),
+            Route::GatewayReady => return self.monitor.readiness(),
             Route::Ready if self.monitor.health().status == HealthStatus::Unavailable => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

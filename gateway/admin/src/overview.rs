@@ -15,13 +15,13 @@ impl Admin {
         let announced = self.announcer.gateways(false).await.records.into_iter().map(|record| {
             let is_up = record.silent_secs < DOWN_AFTER_SECS;
             GatewayStatus {
+                is_self: self.announcer.is_self(&record.info),
                 id: record.info.id,
                 hostname: record.info.hostname,
                 machine: self.machine_name(record.info.id),
                 zone: record.info.zone,
                 version: Some(record.info.version),
                 is_up,
-                is_self: record.info.id == self.announcer.id(),
                 last_seen_secs_ago: (!is_up).then_some(record.silent_secs),
             }
         });

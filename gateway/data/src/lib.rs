@@ -23,6 +23,8 @@ pub mod blocks;
 #[doc(hidden)]
 pub mod control;
 #[doc(hidden)]
+pub mod held_leases;
+#[doc(hidden)]
 pub mod items;
 #[doc(hidden)]
 pub mod objects;
@@ -89,6 +91,7 @@ pub struct Gateway {
     pub items: Arc<Items>,
     pub events: Events,
     pub feed: Arc<Feed>,
+    pub leases: held_leases::HeldLeases,
     memory: Arc<Memory>,
     env: Env,
     workers: Workers,
@@ -158,8 +161,8 @@ impl Gateway {
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
         let overlay = Overlay::new(env.clone(), objects.clone(), control.clone(), items.clone());
-        let workers = Workers::default();
-        Arc::new(Self { control, objects, overlay, items, events, feed, memory, env, workers })
+        let (workers, leases) = (Workers::default(), held_leases::HeldLeases::new());
+        Arc::new(Self { control, objects, overlay, items, events, feed, leases, memory, env, workers })
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds none.

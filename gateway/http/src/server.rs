@@ -31,6 +31,7 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
@@ -41,6 +42,9 @@ use tracing::field::Empty;
 
 /// The header that identifies a request in responses and logs.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
+
+/// At shutdown, a new connection has this long to send its request. Clients do not retry a failure on a new connection.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Limits of one port.
 #[derive(Debug, Clone)]
@@ -66,6 +70,8 @@ pub struct ServerConfig {
     /// How long requests may continue after shutdown began.
     pub shutdown_grace: Duration,
     pub access_log: Option<Arc<AccessLog>>,
+    /// Set before shutdown. Each response then closes its connection, because closing an idle one races with the client's next request.
+    pub is_draining: Arc<AtomicBool>,
 }
 
 impl ServerConfig {
@@ -83,6 +89,7 @@ impl ServerConfig {
             stall_timeout: Duration::from_mins(1),
             shutdown_grace: Duration::from_secs(30),
             access_log: None,
+            is_draining: Arc::default(),
         }
     }
 }
@@ -191,9 +198,9 @@ impl Server {
         let kill = CancellationToken::new();
         loop {
             let accepted = tokio::select! {
-                biased; // Shutdown has priority; it happens once, so it starves nothing.
-                () = stop.cancelled() => break,
+                biased; // Closing the port resets the connections in its queue, so they come first. The queue empties faster than it fills.
                 accepted = next_connection(listener.as_ref(), &limiter) => accepted,
+                () = stop.cancelled() => break,
             };
             match accepted {
                 Ok((Accepted { from: peer, .. }, None)) => {
@@ -214,6 +221,7 @@ impl Server {
                     });
                     shared.env.spawn("http connection", task);
                 }
+                Err(_) if stop.is_cancelled() => break,
                 Err(error) => {
                     // Out of file descriptors, most likely: let some connections end first.
                     tracing::warn!(%error, api = shared.config.api, "cannot accept a connection");
@@ -295,9 +303,18 @@ async fn serve_connection(
     let (idle, head, stall) = (config.idle_timeout, config.header_timeout, config.stall_timeout);
     let io = ConnectionIo::new(stream, Arc::clone(&activity), Limits { idle, head, stall });
     let builder = connection_builder(&shared.env, config);
+    let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIMEOUT;
+    let is_used = Arc::new(AtomicBool::new(false));
+    let stopped = async {
+        stop.cancelled().await;
+        if !is_used.load(Ordering::Relaxed) {
+            tokio::time::sleep_until(first_request_due).await;
+        }
+    };
     let service = {
-        let (shared, peer) = (Arc::clone(&shared), peer.clone());
+        let (shared, peer, is_used) = (Arc::clone(&shared), peer.clone(), is_used.clone());
         hyper::service::service_fn(move |request| {
+            is_used.store(true, Ordering::Relaxed);
             let (shared, active) = (Arc::clone(&shared), activity.begin());
             if expects_continue(&request) && request.body().is_end_stream() {
                 activity.send_continue();
@@ -316,7 +333,7 @@ async fn serve_connection(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
     let result = tokio::select! {
         biased; // Shutdown has priority; it happens once.
-        () = stop.cancelled() => {
+        () = stopped => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -421,8 +438,8 @@ async fn serve_request(
         shared.handler.refuse(&parts, &info, Refusal::Overloaded)
     };
     let headers = response.headers_mut();
-    if is_http_1 && !progress.has_ended() {
-        // The request body was not read to its end, so close the connection. The next bytes would be ambiguous: the rest of this body or,
+    if is_http_1 && (!progress.has_ended() || config.is_draining.load(Ordering::Relaxed)) {
+        // If the request body was not read to its end, the next bytes would be ambiguous: the rest of this body or,
         // after `Expect: 100-continue`, a new request.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

@@ -7,11 +7,13 @@
 //!
 //! Both are advisory: two gateways can hold the same lease at once. The work itself must be safe to run concurrently.
 
+use futures::StreamExt as _;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::worker::Host as _;
 use hayloft_gateway_data::control::cached_settings::read_record;
+use hayloft_gateway_data::held_leases::{HeldLease, LeaseId};
 use hayloft_gateway_data::{DomainError, DomainResult, Gateway, Shard};
 use hayloft_proto::message::feed::{LEASE_TTL, LeaseAction};
 use serde::Serialize;
@@ -19,6 +21,39 @@ use serde::de::DeserializeOwned;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCURRENT_RELEASES: usize = 32;
+
+fn encode(value: &impl Serialize) -> DomainResult<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|error| DomainError::Internal(error.to_string()))
+}
+
+/// Releases the leases of a gateway that is stopping, and keeps its jobs from taking any more.
+pub async fn release_all(gateway: &Gateway) {
+    let held = futures::stream::iter(gateway.leases.close(gateway.env().now()));
+    let releases = held.for_each_concurrent(CONCURRENT_RELEASES, |(id, lease)| async move {
+        if let Err(error) = release_held(gateway, id, lease).await {
+            tracing::debug!(%error, "cannot release a lease; it will expire");
+        }
+    });
+    if timeout(RELEASE_TIMEOUT, releases).await.is_err() {
+        tracing::warn!("cannot release all leases; other gateways continue the jobs when those expire");
+    }
+}
+
+async fn release_held(gateway: &Gateway, id: LeaseId, lease: HeldLease) -> DomainResult<()> {
+    match id {
+        LeaseId::Node(shard, name) => NodeLease { gateway, shard, name: &name }.release().await,
+        LeaseId::Record(bucket, number) => {
+            // Another gateway may have taken over.
+            if gateway.control.read_settings(bucket).await?.row.document(number) == Some(&lease.written[..]) {
+                gateway.control.set_setting(bucket, number, Some(lease.released)).await?;
+            }
+        }
+    }
+    Ok(())
+}
 
 /// The stored record of a lease: the time of its last renewal, and whatever the job tells other gateways.
 pub(crate) trait LeaseRecord: Serialize + DeserializeOwned + Sync {
@@ -73,8 +108,13 @@ impl<R: LeaseRecord> Lease<R> {
 
     /// Takes or extends the lease, and publishes its record.
     pub(crate) async fn renew(&mut self, gateway: &Gateway) -> DomainResult<()> {
+        self.record.set_renewed_ms(0);
+        let released = encode(&self.record)?;
         self.record.set_renewed_ms(gateway.env().wall_millis());
-        gateway.control.set_record(self.bucket, self.number, &self.record).await
+        let written = encode(&self.record)?;
+        let held = HeldLease { expires: gateway.env().now() + R::TTL, written: written.clone(), released };
+        gateway.leases.record(LeaseId::Record(self.bucket, self.number), held).await;
+        gateway.control.set_setting(self.bucket, self.number, Some(written)).await
     }
 
     /// Publishes the record as expired, so that any gateway can continue at once.
@@ -111,10 +151,12 @@ impl NodeLease<'_> {
 
     /// As [`NodeLease::take`], but replaces the status.
     pub(crate) async fn publish(self, status: &impl Serialize) -> DomainResult<bool> {
-        self.take_with(serde_json::to_vec(status).map_err(|e| DomainError::Internal(e.to_string()))?).await
+        self.take_with(encode(status)?).await
     }
 
     async fn take_with(self, status: Vec<u8>) -> DomainResult<bool> {
+        let held = HeldLease { expires: self.gateway.env().now() + Self::TTL, ..HeldLease::default() };
+        self.gateway.leases.record(LeaseId::Node(self.shard, self.name.to_owned()), held).await;
         let action = LeaseAction::Take { status: status.into() };
         Ok(self.gateway.feed.use_lease(self.shard, self.name, action).await?.is_acquired)
     }

@@ -4,6 +4,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 mod buckets;
+pub mod certificates;
 pub mod delivery;
 pub mod event_log;
 pub mod layout;

@@ -31,6 +31,7 @@ def run(
     tools = [path for tool in TOOLS if (path := shutil.which(tool))]
     directories = [str(programs.resolve()), "/usr/bin", "/bin", "/usr/sbin", "/sbin", *map(os.path.dirname, tools)]
     environment = {
+        "HAYLOFT_SHUTDOWN_DELAY": "0s",
         "PATH": ":".join(directories),
         "HOME": "/root",
         "PYTHON": sys.executable,

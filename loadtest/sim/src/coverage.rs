@@ -71,6 +71,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("layout changes", knobs.layout_every.is_some()),
         ("signatures from the start", knobs.members.signatures == Signatures::FromStart),
         ("switch to signatures", knobs.members.signatures == Signatures::Later),
+        ("gateway pool", knobs.members.has_pool),
         ("lying bridge", knobs.members.liars.len() > 1),
         ("nat", !knobs.nat.hosts.is_empty()),
         ("thin links", knobs.thin.is_some()),

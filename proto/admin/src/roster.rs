@@ -58,6 +58,9 @@ pub struct Machine {
     pub removed: bool,
     /// Whether all its daemons are known to be running.
     pub is_up: bool,
+    /// Only for a gateway pool: the number of its running gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool_size: Option<usize>,
 }
 
 /// An invitation that no machine has used.

@@ -14,9 +14,9 @@ use hayloft_proto_rpc::membership::one_way::Direction as LinkDirection;
 use hayloft_proto_rpc::message::block::ShareStats;
 use hayloft_proto_rpc::message::evidence::Evidence;
 use hayloft_proto_rpc::message::membership::{
-    AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
-    NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout, ReadReport, ReadStatus,
-    StageChanges,
+    AcceptLayout, AnnounceGateway, DeregisterGateway, DiskStatus, Exchange, Inventory, LearnLayout,
+    ListGateways, NodeReport, NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout,
+    ReadReport, ReadStatus, StageChanges,
 };
 use hayloft_proto_rpc::message::operate::WorkerInfo;
 use std::collections::BTreeSet;
@@ -168,6 +168,11 @@ impl Service {
             self.node.control.cluster.pool().flow().set_gateway_zone(request.peer, zone);
         }
         self.background.gateways.record(request.message, self.node.env.now());
+        reply(&())
+    }
+
+    pub(super) async fn deregister_gateway(&self, request: Request<DeregisterGateway>) -> HandlerResult {
+        self.background.gateways.deregister(&request.message.info);
         reply(&())
     }
 

@@ -201,6 +201,7 @@ handlers! {
         ReadReport => report,
         ReadBandwidth => bandwidth,
         AnnounceGateway => announce_gateway,
+        DeregisterGateway => deregister_gateway,
         ListGateways => list_gateways,
         SyncRoster => sync_roster,
     }

@@ -27,9 +27,13 @@ pub(crate) fn round_down_to_three_digits(bytes: u64) -> Option<u64> {
     Some(bytes / unit * unit)
 }
 
-pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Report> {
+pub(super) async fn apply(client: &Client, version: u64, force: bool) -> anyhow::Result<Report> {
     let (json, applied) = client
-        .post_as::<AppliedLayout>(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version })
+        .post_as::<AppliedLayout>(
+            Endpoint::ApplyClusterLayout,
+            force.then_some(("force", "true")).as_slice(),
+            &ApplyClusterLayout { version },
+        )
         .await?;
     let text = lines(&applied.message)
         + "\n"

@@ -48,6 +48,9 @@ pub enum LayoutCommand {
         /// Number of copies to keep: 1, 2, 3 or 5. It is applied together with all staged changes
         #[arg(long, value_name = "N")]
         copies: Option<usize>,
+        /// Give new roles even to nodes that are down. The change then waits for them, and uploads may fail meanwhile
+        #[arg(long)]
+        force: bool,
     },
     /// Discard the staged changes. To undo an applied change, stage and apply the previous roles
     Revert {
@@ -167,11 +170,13 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
                 .await
         }
         LayoutCommand::Show => show_all(client).await,
-        LayoutCommand::Apply { version, copies: Some(copies) } => {
-            apply_copies(client, *copies, *version).await
+        LayoutCommand::Apply { version, copies: Some(copies), force } => {
+            apply_copies(client, *copies, *version, *force).await
         }
-        LayoutCommand::Apply { version: Some(version), copies: None } => apply(client, *version).await,
-        LayoutCommand::Apply { version: None, copies: None } => preview_only(client).await,
+        LayoutCommand::Apply { version: Some(version), copies: None, force } => {
+            apply(client, *version, *force).await
+        }
+        LayoutCommand::Apply { version: None, copies: None, .. } => preview_only(client).await,
         LayoutCommand::Revert { yes } => {
             confirm(*yes, "discard all staged changes")?;
             let (json, layout) =
@@ -261,6 +266,7 @@ pub(super) async fn apply_copies(
     client: &Client,
     copies: usize,
     version: Option<u64>,
+    force: bool,
 ) -> anyhow::Result<Report> {
     let (json, layout) = get_layout(client).await?;
     let next = layout.version.saturating_add(1);
@@ -296,7 +302,7 @@ pub(super) async fn apply_copies(
     let parameters = LayoutParameters { replication_factor: Some(copies), ..LayoutParameters::default() };
     let update = UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) };
     client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
-    apply(client, next).await.context("the number of copies is staged, but the layout was not applied")
+    apply(client, next, force).await.context("the number of copies is staged, but the layout was not applied")
 }
 
 async fn preview(client: &Client) -> Parsed<LayoutPreview> {

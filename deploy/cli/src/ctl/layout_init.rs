@@ -70,7 +70,7 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
     client
         .post(Endpoint::UpdateClusterLayout, &[], &initial_layout(options, live_storage_nodes(&status))?)
         .await?;
-    apply(client, 1).await
+    apply(client, 1, false).await
 }
 
 fn live_storage_nodes(status: &ClusterStatus) -> impl Iterator<Item = &Node> {

@@ -46,6 +46,9 @@ pub struct Invite {
     /// Let the machine run a gateway, which can read and change everything; needs the recovery key
     #[arg(long)]
     gateway: bool,
+    /// Create a pool instead of a machine: one secret, from which any number of `hayloft gateway` processes start without a volume
+    #[arg(long, requires = "gateway", conflicts_with_all = ["apply", "bridge", "witness", "expires_in"])]
+    pool: bool,
     /// Let the machine only bridge connections between the others, and store no data
     #[arg(long)]
     bridge: bool,
@@ -114,7 +117,7 @@ pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::R
     }
     let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
     let copies = layout.parameters.replication_factor.unwrap_or(1).max(nodes.min(RECOMMENDED_COPIES));
-    Ok(apply_copies(client, copies, None).await?.text)
+    Ok(apply_copies(client, copies, None, false).await?.text)
 }
 
 /// Invites a machine that will run a gateway. The token is derived from `seed`, and `registrar` is the address of the node that admits it.
@@ -150,6 +153,9 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
         addresses: options.addresses.clone(),
         dry_run: true,
     };
+    if options.pool {
+        return super::pool::create(client, &request, options.recovery_key_file.as_deref()).await;
+    }
     let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
         let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         let created = invite_signed(client, &mut signer, &request, Env::real().random_bytes()).await?;
@@ -322,12 +328,18 @@ fn show_roster(info: &RosterInfo) -> String {
             (false, false) => "DOWN",
         };
         let kind = node_kind(machine.bridge_only, machine.witness);
+        let (services, state) = match machine.pool_size {
+            Some(count) => ("gateway pool".to_owned(), format!("{count} running")),
+            None => {
+                (services_text(machine.node.is_some(), kind, machine.gateway.is_some()), state.to_owned())
+            }
+        };
         table.row([
             machine.name.clone(),
             machine.zone.clone(),
-            services_text(machine.node.is_some(), kind, machine.gateway.is_some()),
+            services,
             machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
-            state.to_owned(),
+            state,
         ]);
     }
     for invitation in &info.invitations {

@@ -22,6 +22,7 @@ mod node;
 mod operate;
 mod origin;
 pub mod plan;
+mod pool;
 mod progress;
 mod protect;
 mod recovery_points;

@@ -71,7 +71,7 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
     }
     let label = |node| find_node(node, &layout, &status).map(|id| node_label(id, &status));
     let heading = format!("Node {} replaces node {}.\n", label(&replace.new)?, label(&replace.old)?);
-    let applied = apply(client, layout.version.saturating_add(1)).await?;
+    let applied = apply(client, layout.version.saturating_add(1), false).await?;
     Ok(Report { text: heading + &applied.text, ..applied })
 }
 

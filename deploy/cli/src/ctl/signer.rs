@@ -104,6 +104,11 @@ impl Signer {
         Ok(())
     }
 
+    pub(super) fn add_pool(&mut self, name: &str, zone: &str, gateway: NodeId) -> Result<(), RosterError> {
+        self.roster = self.roster.with_pool(name, zone, gateway, &self.key.root_key())?;
+        self.wrap_key()
+    }
+
     /// An encoded roster with only the new entries; the whole roster could exceed the size limit of a request.
     pub(super) fn encode(&self) -> String {
         BASE64.encode(self.roster.encode_missing_in(&self.fetched))

@@ -171,6 +171,16 @@ impl Server<'_> {
         if let Ok(Some(token)) = &join_token {
             self.settings.refuse_token_of_another_cluster(token)?;
         }
+        if self.settings.no_storage && has_node {
+            bail!(
+                "--no-storage cannot be used, because this directory has a storage node. Remove the option, or use an empty directory"
+            );
+        }
+        if self.settings.no_storage && is_first_start && matches!(join_token, Ok(None)) {
+            bail!(
+                "--no-storage needs a cluster to join: set {JOIN_TOKEN} to a token from `hayloft invite NAME --gateway`"
+            );
+        }
         if !is_first_start {
             self.settings.check_ignored_disks()?;
         }

@@ -65,6 +65,9 @@ pub struct Options {
     /// terminal, otherwise no]
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     redundant: Option<bool>,
+    /// First start: join with only a gateway, and store no data. It needs HAYLOFT_JOIN_TOKEN from `hayloft invite NAME --gateway`
+    #[arg(long, conflicts_with_all = ["data", "capacity", "redundant"])]
+    no_storage: bool,
     /// First start: local IP address for other members [default: all interfaces]
     #[arg(long, value_name = "IP")]
     bind: Option<IpAddr>,
@@ -188,6 +191,7 @@ impl Options {
             address: or_variable(self.public_address.as_ref(), "HAYLOFT_PUBLIC_ADDRESS", str::parse)?,
             data: self.data.clone(),
             redundant: self.redundant,
+            no_storage: self.no_storage,
             capacity: or_variable(self.capacity.as_ref(), "HAYLOFT_CAPACITY", setup::parse_capacity)?,
             bind: self.bind,
             rpc_port: self.rpc_port,

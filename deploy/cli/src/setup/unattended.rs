@@ -27,6 +27,7 @@ pub(crate) struct Settings {
     pub(crate) address: Option<Address>,
     pub(crate) data: Vec<PathBuf>,
     pub(crate) redundant: Option<bool>,
+    pub(crate) no_storage: bool,
     pub(crate) capacity: Option<u64>,
     pub(crate) bind: Option<IpAddr>,
     pub(crate) rpc_port: Option<u16>,
@@ -179,7 +180,7 @@ impl Settings {
 
     /// Joins a cluster. Adds only a gateway if the machine already has a node. Repeating a completed join needs no network.
     pub(crate) async fn join(&self, token: Secret) -> anyhow::Result<()> {
-        let no_storage = self.installed()?.has_node;
+        let no_storage = self.no_storage || self.installed()?.has_node;
         let mut machine = self.machine_options();
         if no_storage {
             (machine.address, machine.data, machine.capacity) = (None, Vec::new(), None);

@@ -26,6 +26,7 @@ mod user;
 mod zip;
 
 use crate::Admin;
+use crate::health::readiness::{LIVE_PATH, READY_PATH};
 use attempts::Attempts;
 use endpoints::Endpoints;
 use futures::StreamExt as _;
@@ -50,7 +51,7 @@ const CSRF_HEADER: HeaderName = HeaderName::from_static("x-hayloft-console");
 /// The maximum body size on the console's own routes, in bytes. It does not apply to S3, K2V or the admin API.
 const MAX_BODY: usize = 64 << 10;
 /// Paths of the admin API outside `/v2/`.
-const ADMIN_PATHS: [&str; 3] = ["/health", "/metrics", "/check"];
+const ADMIN_PATHS: [&str; 5] = ["/health", READY_PATH, LIVE_PATH, "/metrics", "/check"];
 
 /// The console's dependencies.
 pub struct Setup<'a> {
@@ -109,6 +110,10 @@ impl Console {
             endpoints: Endpoints::new(config, tls),
             traffic,
         }
+    }
+
+    fn sessions(&self) -> Sessions {
+        self.sessions.with_shared_keys(self.admin.trust())
     }
 
     fn now_secs(&self) -> u64 {

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::config::{GatewayConfig, RpcSecret};
 use hayloft_common::env::Env;
 use hayloft_gateway_api::auth::sigv4::{equal, hmac};
+use hayloft_proto::roster::trust::Trust;
 use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +66,7 @@ impl<'a> UnverifiedCookie<'a> {
     }
 }
 
-/// The secrets that sign cookies. The first signs and all verify, so that the cluster secret can be rotated.
+/// The secrets that sign cookies. A cookie has a signature by each, so it is valid wherever one is known, and outlasts the rotation of one.
 pub(super) struct Sessions(Vec<[u8; 32]>);
 
 impl Sessions {
@@ -82,6 +83,11 @@ impl Sessions {
             }
             (None, _) => Self(vec![env.random_bytes()]),
         }
+    }
+
+    /// Adds the keys that all gateways of an encrypted cluster, or of a pool, have.
+    pub(super) fn with_shared_keys(&self, trust: &Trust) -> Self {
+        Self([self.0.clone(), trust.shared_keys("hayloft console sessions")].concat())
     }
 
     fn new(secret: &RpcSecret) -> Self {
@@ -106,8 +112,12 @@ impl Sessions {
     ) -> HeaderValue {
         let claims = Claims { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
         let text = BASE64.encode(serde_json::to_vec(&claims).unwrap_or_default());
-        let signature =
-            self.0.first().map(|secret| Self::signature(secret, &text, credential)).unwrap_or_default();
+        let signature = self
+            .0
+            .iter()
+            .map(|secret| Self::signature(secret, &text, credential))
+            .collect::<Vec<_>>()
+            .join(".");
         let secure = if tls { "; Secure" } else { "" };
         let cookie =
             format!("{NAME}={text}.{signature}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
@@ -123,7 +133,8 @@ impl Sessions {
     ) -> bool {
         unverified.claims.until_secs > now_secs
             && self.0.iter().any(|secret| {
-                equal(&Self::signature(secret, unverified.text, credential), unverified.signature)
+                let expected = Self::signature(secret, unverified.text, credential);
+                unverified.signature.split('.').any(|signature| equal(&expected, signature))
             })
     }
 }

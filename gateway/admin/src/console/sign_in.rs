@@ -78,7 +78,7 @@ impl Console {
     }
 
     fn new_session(&self, subject: Subject, credential: &str, info: &RequestInfo) -> HeaderValue {
-        self.sessions.cookie(subject, credential, self.env.random_u64(), self.now_secs(), info.tls)
+        self.sessions().cookie(subject, credential, self.env.random_u64(), self.now_secs(), info.tls)
     }
 
     /// Deletes the cookie from the browser and revokes the session, so that copies stop working.

@@ -61,7 +61,7 @@ impl Console {
             },
         };
         Ok(self
-            .sessions
+            .sessions()
             .is_valid(&unverified, &credential, self.now_secs())
             .then_some((user, unverified.claims)))
     }

@@ -50,7 +50,7 @@ pub struct Facts {
     pub gateway_machines: BTreeMap<String, String>,
     /// The `gateway_machines` whose gateway has stopped announcing itself.
     pub stopped_gateways: BTreeSet<String>,
-    /// The configured zones of the running gateways that use the shared secret.
+    /// The zones of the running gateways that use the shared secret, or a pool's.
     pub secret_gateway_zones: BTreeSet<Option<String>>,
     /// The nodes' clocks are evenly split, so it is unknown which are wrong.
     pub is_time_disputed: bool,

@@ -53,7 +53,7 @@ const METRICS_FEED_STATUS_TTL: Duration = Duration::from_secs(10);
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 pub struct Monitor {
-    membership: Arc<Membership>,
+    pub(super) membership: Arc<Membership>,
     gateway: Arc<Gateway>,
     tls: Option<Arc<Tls>>,
     resealer: Option<Arc<Resealer>>,
@@ -74,6 +74,7 @@ struct State {
     stopped_gateways: BTreeSet<String>,
     secret_gateway_zones: BTreeSet<Option<String>>,
     is_s3_gated: bool,
+    wants_traffic: bool,
     accepted: Accepted,
     cached_health: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
@@ -135,6 +136,15 @@ impl Monitor {
     /// Whether the gateway's supervisor keeps the S3 port closed, because it is still creating keys and buckets.
     pub fn is_s3_gated(&self) -> bool {
         self.state.lock().is_s3_gated
+    }
+
+    /// Whether the client ports are open, and the gateway is not stopping.
+    pub(super) fn wants_traffic(&self) -> bool {
+        self.state.lock().wants_traffic
+    }
+
+    pub fn set_wants_traffic(&self, wants_traffic: bool) {
+        self.state.lock().wants_traffic = wants_traffic;
     }
 
     pub fn set_s3_gated(&self, is_s3_gated: bool) {
@@ -219,10 +229,11 @@ impl Monitor {
     async fn poll_gateways(&self) {
         let Some(announcer) = self.state.lock().announcer.clone() else { return };
         let roster = self.membership.cluster().pool().trust().roster();
+        let is_pool = |id| roster.as_ref().is_some_and(|roster| roster.is_pool(id));
         let mut unannounced: BTreeMap<NodeId, String> = roster
             .iter()
             .flat_map(|roster| roster.gateways())
-            .filter(|member| member.id != announcer.id())
+            .filter(|member| member.id != announcer.id() || is_pool(member.id))
             .map(|member| (member.id, member.name.clone()))
             .collect();
         let accepts_secret = roster.as_ref().is_none_or(|roster| !roster.is_secret_retired());
@@ -234,7 +245,9 @@ impl Monitor {
             }
             for running in gateways.running() {
                 unannounced.remove(&running.id);
-                if accepts_secret && roster.as_ref().is_none_or(|roster| roster.member(running.id).is_none())
+                if is_pool(running.id)
+                    || accepts_secret
+                        && roster.as_ref().is_none_or(|roster| roster.member(running.id).is_none())
                 {
                     zones.insert(running.zone);
                 }
@@ -308,7 +321,8 @@ impl Monitor {
         let roster_accepting_secret = roster.as_ref().filter(|roster| !roster.is_secret_retired());
         let is_recovering = cluster.pool().trust().secret().is_none()
             && roster_accepting_secret.is_some_and(|roster| roster.entries().len() == 1);
-        let gateways = roster.iter().flat_map(|roster| roster.gateways());
+        let gateways =
+            roster.iter().flat_map(|roster| roster.gateways().filter(|member| !roster.is_pool(member.id)));
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));

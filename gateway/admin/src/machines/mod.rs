@@ -151,6 +151,9 @@ impl Admin {
             });
             let roles = facts.staged.apply_to(facts.layout.newest());
             for machine in &mut info.machines {
+                if let Some(count) = &mut machine.pool_size {
+                    *count = gateways.iter().filter(|gateway| Some(gateway.id) == machine.gateway).count();
+                }
                 machine.witness = machine.node.is_some_and(|id| {
                     roles.get(&id).map_or_else(|| facts.layout.newest().is_witness(id), |role| role.witness)
                 });
@@ -271,6 +274,7 @@ impl Admin {
             Statement::Remove { keys: revoked, .. } => {
                 Some(format!("revoke {}", owners(revoked.into_iter().collect())))
             }
+            Statement::Pool { .. } => Some("create a gateway pool".to_owned()),
             Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
             Statement::NewKey(new) => Some(describe_new_key(keys, new.state)),
             Statement::WrapKey { wrapped_keys, .. } => Some(format!(

@@ -17,6 +17,8 @@ pub enum AcmeError {
     State { action: &'static str, path: PathBuf, reason: std::io::Error },
     #[error("{path} is damaged: {reason}. Restore or delete the file")]
     Damaged { path: PathBuf, reason: String },
+    #[error("cannot use the pool's certificate store in the cluster: {0}. See `hayloft status`")]
+    Shared(String),
     #[error("the CA is unavailable: {0}")]
     Unavailable(String),
     #[error("the CA rejected the nonces that it issued. Check the CA's status")]

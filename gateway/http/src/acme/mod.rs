@@ -9,14 +9,17 @@ mod order;
 mod renewal_info;
 mod resolver;
 mod schedule;
+mod shared;
 mod state;
 mod transport;
 
 pub use error::AcmeError;
+pub use shared::{Document, SharedStore, Stored};
 
 use crate::date;
 use crate::tls::{Renewal, Tls};
 use certificate::{Certificate, Subject};
+use futures::future::{OptionFuture, join};
 use hayloft_common::boxed;
 use hayloft_common::config::S3ApiConfig;
 use hayloft_common::config::size::human_duration;
@@ -25,7 +28,8 @@ use order::{Attempt, Setup};
 use renewal_info::RenewalInfo;
 use resolver::Resolver;
 use schedule::{Retries, RetryPolicy};
-use state::StateDir;
+use shared::Shared;
+use state::State;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +41,9 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The ACME client of a gateway.
 pub struct Acme {
     setup: Setup,
-    state: StateDir,
+    state: State,
+    /// The stored certificate as it was last read.
+    loaded: Vec<u8>,
     tls: Arc<Tls>,
     /// When to order, in seconds since the epoch.
     renew_at: u64,
@@ -69,7 +75,31 @@ impl Acme {
         if config.acme_names.is_empty() {
             return Ok(None);
         }
-        let state = StateDir::open(env.clone(), config.acme_state_dir.clone()).await?;
+        let state = State::open(env.clone(), config.acme_state_dir.clone()).await?;
+        let mut acme = Self::new(env, config, state, None).await?;
+        acme.load().await?;
+        Ok(Some(acme))
+    }
+
+    /// As [`Acme::open`], for a pool's gateway. It has no certificate before [`Acme::load`].
+    #[boxed]
+    pub async fn open_shared(
+        env: &Env,
+        config: &S3ApiConfig,
+        store: Arc<dyn SharedStore>,
+    ) -> Result<Option<Self>, AcmeError> {
+        if config.acme_names.is_empty() {
+            return Ok(None);
+        }
+        Self::new(env, config, State::Shared(store.clone()), Some(Shared::new(store))).await.map(Some)
+    }
+
+    async fn new(
+        env: &Env,
+        config: &S3ApiConfig,
+        state: State,
+        shared: Option<Arc<Shared>>,
+    ) -> Result<Self, AcmeError> {
         let resolver = Arc::new(Resolver::default());
         let tls = Tls::automatic(resolver.clone())?;
         let names = config.acme_names.iter().cloned().collect();
@@ -79,17 +109,35 @@ impl Acme {
             email: config.acme_email.clone(),
             transport: Transport::open(env, config).await?,
             resolver,
+            shared,
         };
-        let mut acme = Self { setup, state, tls, renew_at: 0, renewal_info: None, unsaved: None };
-        match acme.state.certificate().await {
-            Ok(Some(certificate)) => acme.install(&certificate, 0),
-            Ok(None) => {}
-            Err(error @ AcmeError::Damaged { .. }) => {
-                tracing::warn!(%error, "ignoring the stored certificate; a new one will be ordered");
+        Ok(Self { setup, state, loaded: Vec::new(), tls, renew_at: 0, renewal_info: None, unsaved: None })
+    }
+
+    /// Starts serving the stored certificate, if it has changed.
+    #[boxed]
+    pub async fn load(&mut self) -> Result<(), AcmeError> {
+        let Some(Stored { bytes, is_exposed }) = self.state.read(Document::Certificate).await? else {
+            return Ok(());
+        };
+        if bytes != self.loaded {
+            match self.state.parse_certificate(&bytes) {
+                Ok(certificate) => self.install(&certificate, self.first_check_at()),
+                Err(error) => {
+                    tracing::warn!(%error, "ignoring the stored certificate; a new one will be ordered")
+                }
             }
-            Err(error) => return Err(error),
+            self.loaded = bytes;
         }
-        Ok(Some(acme))
+        if is_exposed {
+            self.renew_at = 0;
+        }
+        Ok(())
+    }
+
+    /// When to request renewal information for the next certificate. A replacement waits, so that a CA cannot cause orders in a loop.
+    fn first_check_at(&self) -> u64 {
+        self.tls.expires_secs().map_or(0, |_| self.setup.now_secs() + renewal_info::INTERVAL.as_secs())
     }
 
     /// The TLS configuration for the gateway's ports.
@@ -100,7 +148,9 @@ impl Acme {
     /// Keeps the certificate valid until `stop`. The TLS ports must be open, because the CA connects to one of them.
     #[boxed]
     pub async fn run(mut self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.renew_forever()).await;
+        let (shared, resolver) = (self.setup.shared.clone(), self.setup.resolver.clone());
+        let follow = OptionFuture::from(shared.as_ref().map(|shared| shared.follow(&resolver)));
+        stop.run_until_cancelled(join(self.renew_forever(), follow)).await;
     }
 
     async fn renew_forever(&mut self) {
@@ -128,6 +178,10 @@ impl Acme {
     }
 
     async fn renew_if_due(&mut self) -> Result<(), Failure> {
+        let shared = self.setup.shared.clone();
+        if shared.is_some() && self.unsaved.is_none() {
+            self.load().await?;
+        }
         if let Some(info) = &mut self.renewal_info
             && self.setup.now_secs() < self.renew_at
         {
@@ -135,6 +189,11 @@ impl Acme {
         }
         let suggested = self.renewal_info.as_ref().and_then(|info| info.renew_at);
         if self.setup.now_secs() >= self.renew_at.min(suggested.unwrap_or(u64::MAX)) {
+            if let Some(shared) = &shared
+                && !shared.take_lease().await?
+            {
+                return Ok(());
+            }
             let certificate = self.order().await?;
             self.install(&certificate, self.setup.now_secs() + renewal_info::INTERVAL.as_secs());
             let (expires, renewal) =
@@ -145,6 +204,9 @@ impl Acme {
         if let Some(certificate) = &self.unsaved {
             self.state.save_certificate(certificate).await?;
             self.unsaved = None;
+        }
+        if let Some(shared) = shared {
+            shared.let_lease_expire();
         }
         Ok(())
     }

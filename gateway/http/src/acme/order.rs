@@ -6,6 +6,7 @@
 use super::certificate::{Certificate, Record, Subject};
 use super::error::{AcmeError, describe, printable};
 use super::resolver::Resolver;
+use super::shared::Shared;
 use super::transport::Transport;
 use hayloft_common::env::{BackOff, Env};
 use instant_acme::{
@@ -31,6 +32,8 @@ pub(super) struct Setup {
     pub(super) email: Option<String>,
     pub(super) transport: Transport,
     pub(super) resolver: Arc<Resolver>,
+    /// Set in a pool.
+    pub(super) shared: Option<Arc<Shared>>,
 }
 
 impl Setup {
@@ -114,7 +117,7 @@ impl<'a> Attempt<'a> {
         let status = order.refresh().await?.status;
         match status {
             OrderStatus::Pending => {
-                answer_challenges(order, &self.setup.resolver, &mut self.answered).await?;
+                answer_challenges(order, self.setup, &mut self.answered).await?;
             }
             OrderStatus::Ready => {
                 let mut params = CertificateParams::new(Vec::from_iter(self.setup.subject.names.clone()))?;
@@ -163,7 +166,7 @@ impl<'a> Attempt<'a> {
 /// Publishes a challenge certificate for each name that needs validation, and asks the CA to validate it.
 async fn answer_challenges(
     order: &mut Order,
-    resolver: &Resolver,
+    setup: &Setup,
     answered: &mut BTreeSet<String>,
 ) -> Result<(), AcmeError> {
     let mut authorizations = order.authorizations();
@@ -176,7 +179,11 @@ async fn answer_challenges(
         let Some(mut challenge) = authorization.challenge(ChallengeType::TlsAlpn01) else {
             return Err(AcmeError::NoChallenge(printable(&name)));
         };
-        resolver.add_challenge(&name, challenge.key_authorization().digest().as_ref())?;
+        let digest = challenge.key_authorization().digest().as_ref().to_vec();
+        setup.resolver.add_challenge(&name, &digest)?;
+        if let Some(shared) = &setup.shared {
+            shared.publish_challenge(&name, &digest).await?;
+        }
         if challenge.status == ChallengeStatus::Pending {
             challenge.set_ready().await?;
         }

@@ -1,7 +1,8 @@
-//! The state directory: the account key and the certificate. Files are private, and replaced atomically.
+//! The account key and the certificate, in a directory or in a pool's store. Files are private, and replaced atomically.
 
 use super::certificate::{Certificate, Record};
 use super::error::AcmeError;
+use super::shared::{Document, SharedStore, Stored};
 use hayloft_common::env::Env;
 use hayloft_common::file::replace_private;
 use instant_acme::Key;
@@ -11,74 +12,91 @@ use rustls_pki_types::pem::PemObject as _;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, fs};
 
-const ACCOUNT_KEY: &str = "account.key";
-const CERTIFICATE: &str = "certificate.json";
-
-pub(super) struct StateDir {
-    env: Env,
-    path: PathBuf,
+pub(super) enum State {
+    Directory(Env, PathBuf),
+    Shared(Arc<dyn SharedStore>),
 }
 
-impl StateDir {
+fn file_name(document: Document) -> &'static str {
+    match document {
+        Document::AccountKey => "account.key",
+        Document::Certificate => "certificate.json",
+        Document::Challenges => "challenges.json",
+    }
+}
+
+impl State {
     /// Checks that the directory is writable or can be created. A gateway that cannot save its certificate would order a new one at every
     /// start.
     pub(super) async fn open(env: Env, path: PathBuf) -> Result<Self, AcmeError> {
         let dir = path.clone();
         match env.run_blocking(move || check_writable(&dir)).await? {
-            Ok(()) => Ok(Self { env, path }),
+            Ok(()) => Ok(Self::Directory(env, path)),
             Err(reason) => Err(AcmeError::State { action: "write to", path, reason }),
         }
     }
 
-    pub(super) async fn certificate(&self) -> Result<Option<Certificate>, AcmeError> {
-        let Some(bytes) = self.read(CERTIFICATE).await? else { return Ok(None) };
+    pub(super) fn parse_certificate(&self, bytes: &[u8]) -> Result<Certificate, AcmeError> {
         let record: Record =
-            serde_json::from_slice(&bytes).map_err(|error| self.damaged(CERTIFICATE, error))?;
-        Certificate::try_from(record).map(Some).map_err(|error| self.damaged(CERTIFICATE, error))
+            serde_json::from_slice(bytes).map_err(|error| self.damaged(Document::Certificate, error))?;
+        Certificate::try_from(record).map_err(|error| self.damaged(Document::Certificate, error))
     }
 
     pub(super) async fn save_certificate(&self, certificate: &Certificate) -> Result<(), AcmeError> {
         let json =
             serde_json::to_vec_pretty(&certificate.record).expect("a record has only strings and numbers");
-        self.write(CERTIFICATE, json).await
+        self.write(Document::Certificate, json).await
     }
 
-    /// The account key, which is created on first use. It is on disk before the CA sees it.
+    /// The account key, which is created on first use. It is stored before the CA sees it.
     pub(super) async fn account_key(&self) -> Result<PrivatePkcs8KeyDer<'static>, AcmeError> {
-        let pem = if let Some(pem) = self.read(ACCOUNT_KEY).await? {
-            pem
+        let pem = if let Some(Stored { bytes, is_exposed: false }) = self.read(Document::AccountKey).await? {
+            bytes
         } else {
             let pem = rcgen::KeyPair::generate()?.serialize_pem().into_bytes();
-            self.write(ACCOUNT_KEY, pem.clone()).await?;
+            self.write(Document::AccountKey, pem.clone()).await?;
             pem
         };
         let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).ok();
         key.filter(|key| Key::from_pkcs8_der(key.clone_key()).is_ok())
-            .ok_or_else(|| self.damaged(ACCOUNT_KEY, "it holds no P-256 key in PKCS#8 PEM form"))
+            .ok_or_else(|| self.damaged(Document::AccountKey, "it holds no P-256 key in PKCS#8 PEM form"))
     }
 
-    fn damaged(&self, name: &str, reason: impl fmt::Display) -> AcmeError {
-        AcmeError::Damaged { path: self.path.join(name), reason: reason.to_string() }
+    fn damaged(&self, document: Document, reason: impl fmt::Display) -> AcmeError {
+        match self {
+            Self::Directory(_, dir) => {
+                AcmeError::Damaged { path: dir.join(file_name(document)), reason: reason.to_string() }
+            }
+            Self::Shared(_) => AcmeError::Shared(reason.to_string()),
+        }
     }
 
-    async fn read(&self, name: &str) -> Result<Option<Vec<u8>>, AcmeError> {
-        let path = self.path.join(name);
+    pub(super) async fn read(&self, document: Document) -> Result<Option<Stored>, AcmeError> {
+        let (env, path) = match self {
+            Self::Directory(env, dir) => (env, dir.join(file_name(document))),
+            Self::Shared(store) => return store.read(document).await,
+        };
         let read = move || match fs::read(&path) {
-            Ok(bytes) => Ok(Some(bytes)),
+            Ok(bytes) => Ok(Some(Stored { bytes, is_exposed: false })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(reason) => Err(AcmeError::State { action: "read", path, reason }),
         };
-        self.env.run_blocking(read).await?
+        env.run_blocking(read).await?
     }
 
-    async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), AcmeError> {
-        let (dir, path) = (self.path.clone(), self.path.join(name));
+    async fn write(&self, document: Document, bytes: Vec<u8>) -> Result<(), AcmeError> {
+        let (env, dir) = match self {
+            Self::Directory(env, dir) => (env, dir.clone()),
+            Self::Shared(store) => return store.write(document, bytes).await,
+        };
+        let path = dir.join(file_name(document));
         let write = move || {
             replace(&dir, &path, &bytes).map_err(|reason| AcmeError::State { action: "write", path, reason })
         };
-        self.env.run_blocking(write).await?
+        env.run_blocking(write).await?
     }
 }
 

@@ -58,11 +58,14 @@ async fn publish(ctx: &SimContext, random: &mut StdRng) -> Generation {
     let world = &ctx.world;
     loop {
         if let Some(host) = any(random, &world.hosts_with_status(HostStatus::Member))
+            && world.pool_roster(host).is_none()
             && let Some(generation) = start_generation(world, host).await
         {
             // Wait for a gateway to save the key, because faults can destroy a storage node permanently but never a gateway.
             while !world.is_gone(host) {
-                if world.gateway_hosts().any(|gateway| has_saved(world, gateway, generation)) {
+                if world.gateway_hosts().any(|gateway| {
+                    world.pool_roster(gateway).is_none() && has_saved(world, gateway, generation)
+                }) {
                     ctx.tally("keys: published");
                     return generation;
                 }

@@ -66,6 +66,9 @@ impl Knobs {
             self.mix.add(Kind::RosterDisk, 25);
         }
         self.draw_signatures(options);
+        self.members.has_pool = self.members.starts_with_roster()
+            && options.bug.is_none()
+            && rng(options.seed, "pool").random_bool(0.5);
         if self.members.kind != Joining {
             return;
         }

@@ -46,6 +46,8 @@ pub(crate) struct MemberKnobs {
     pub(crate) signatures: Signatures,
     /// The hosts that send false membership messages once signatures are required: one storage node, and at most one bridge.
     pub(crate) liars: Vec<HostId>,
+    /// The gateways after the first share a key, and forget everything when they crash.
+    pub(crate) has_pool: bool,
 }
 
 /// When the roster requires signed layouts and gossip.
@@ -84,6 +86,7 @@ impl Default for MemberKnobs {
             joins: Vec::new(),
             signatures: Signatures::Never,
             liars: Vec::new(),
+            has_pool: false,
         }
     }
 }

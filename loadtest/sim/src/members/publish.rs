@@ -36,6 +36,8 @@ pub(super) async fn choose_gateway(
 ) -> HostId {
     loop {
         let mut gateways = world.hosts_with_status(HostStatus::Member);
+        // The callers rely on the gateway to save what it has signed.
+        gateways.retain(|host| world.pool_roster(*host).is_none());
         gateways.retain(|host| {
             let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
             running.is_some_and(|gateway| {

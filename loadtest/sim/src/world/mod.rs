@@ -35,6 +35,7 @@ use hayloft_gateway::jobs::reseal::Resealer;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::quorum::k2v::K2v;
 use hayloft_proto::roster::SigningKey;
+use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::row_keys::Rejections;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::node::Node;
@@ -143,6 +144,8 @@ struct State {
     gateways: Vec<Option<RunningGateway>>,
     /// See [`World::on_gateway_start`].
     gateway_hooks: Vec<GatewayHook>,
+    /// The roster in the pool's secret.
+    pool_roster: Option<SavedRoster>,
     commit_hooks: Vec<commits::CommitHook>,
     round: u32,
     /// The part of [`World::forbidden`] that was counted by node processes which have since crashed.

@@ -8,6 +8,7 @@ use hayloft_common::config::RpcSecret;
 use hayloft_common::crypt::Keys;
 use hayloft_common::env::Env;
 use hayloft_proto::roster::file::{Addresses, SavedRoster};
+use hayloft_proto::roster::pool::PoolSecret;
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::roster::{
     Authority, Entry, Grant, MachineKeys, RecoveryKey, Roster, RosterError, SigningKey, Statement,
@@ -81,8 +82,10 @@ impl World {
         let add = |host: &HostId| {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };
-        let roster = Roster::new(authority).with_entries(founders.iter().map(add).collect());
-        match roster.and_then(|roster| self.with_initial_statements(roster)) {
+        let is_in_pool = |host: &HostId| self.knobs.members.has_pool && *host > self.gateway_hosts().start;
+        let (pool, machines): (Vec<HostId>, Vec<HostId>) = founders.iter().copied().partition(is_in_pool);
+        let roster = Roster::new(authority).with_entries(machines.iter().map(add).collect());
+        match roster.and_then(|roster| self.with_pool(self.with_initial_statements(roster)?, &pool)) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
                 for host in founders {
@@ -91,6 +94,26 @@ impl World {
             }
             Err(error) => self.fail_run(format!("cannot create the initial roster: {error}")),
         }
+    }
+
+    fn with_pool(&self, roster: Roster, hosts: &[HostId]) -> Result<Roster, RosterError> {
+        if hosts.is_empty() {
+            return Ok(roster);
+        }
+        let seed = rng(self.seed, "pool key").random();
+        let key = SigningKey::from_seed(&seed);
+        for host in hosts {
+            self.set_key(*host, key.clone());
+        }
+        let roster = roster.with_pool("pool", "pool", key.id(), &self.root_key())?;
+        self.state.lock().pool_roster = Some(PoolSecret::new(seed, &roster, Vec::new())?.saved_roster());
+        roster.with_wrapped_keys(&self.recovery_key(), &*self.tester.entropy)
+    }
+
+    /// What a host starts with, if it is in the pool. It still saves its roster, but only the checks read that.
+    pub(crate) fn pool_roster(&self, host: HostId) -> Option<SavedRoster> {
+        let id = self.id(host);
+        self.state.lock().pool_roster.clone().filter(|saved| saved.roster.is_pool(id))
     }
 
     /// Adds the roster statements that enable encryption and required signatures, if the run starts with them.
@@ -147,6 +170,7 @@ impl World {
         let has_secret =
             !self.knobs.members.starts_with_roster() && !roster.is_some_and(Roster::is_secret_retired);
         let secret = has_secret.then(Self::secret);
+        let saved = self.pool_roster(host).or(saved);
         let trust = Trust::new(self.key(host), secret, saved, Some(disk.store(env.clone())))?;
         trust.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
         trust.check_own_key()?;

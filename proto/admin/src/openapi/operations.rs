@@ -51,6 +51,7 @@ const EVENT_LIMIT: Parameter =
 const BEFORE: Parameter = optional("before", "string", "The `next` of the previous response.");
 const RECHECK: Parameter =
     optional("recheck", "boolean", "Make a blocked conversion check now whether it can continue.");
+const FORCE_ROLES: Parameter = optional("force", "boolean", "Give new roles even to nodes that are down.");
 const TARGET: Parameter = required("name", "The target's name.");
 const FORCE: Parameter =
     optional("force", "boolean", "Proceed although buckets use the target. Their deliveries then fail.");
@@ -186,7 +187,7 @@ impl Operation {
                 LAYOUT.op::<api::LayoutPreview>("Compute the layout that the staged changes would give")
             }
             E::ApplyClusterLayout => {
-                LAYOUT.op::<api::AppliedLayout>("Apply the staged changes").body::<api::ApplyClusterLayout>()
+                LAYOUT.op::<api::AppliedLayout>("Apply the staged changes").query(&[FORCE_ROLES]).body::<api::ApplyClusterLayout>()
             }
             E::RevertClusterLayout => LAYOUT.op::<api::ClusterLayout>("Discard the staged changes"),
             E::ClusterLayoutSkipDeadNodes => LAYOUT

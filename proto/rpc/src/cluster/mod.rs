@@ -10,6 +10,7 @@ mod call_metrics;
 pub(crate) mod forced_layout;
 mod learn;
 pub mod releases;
+mod zone;
 
 use crate::cluster::call_metrics::CallRecorder;
 use crate::cluster::releases::Releases;
@@ -150,15 +151,6 @@ impl Cluster {
         });
         cluster.update_zones();
         cluster
-    }
-
-    fn update_zones(&self) {
-        let layout = self.layout.load();
-        self.pool.flow().set_zones(self.own_zone(&layout), &layout);
-    }
-
-    fn own_zone<'a>(&'a self, layout: &'a ActiveLayout) -> Option<&'a str> {
-        self.zone.as_deref().or_else(|| Some(layout.current.roles.get(&self.pool.local_id())?.zone.as_str()))
     }
 
     /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Backoff between attempts at an address where no node answers.
-const DIAL_BACKOFF: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
+pub(super) const DIAL_BACKOFF: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
 /// The interval between checks for a replacement node at a configured address whose node is down.
 const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// In a large cluster, a node dials its saved peers one at a time at this interval, starting after its own ID.
@@ -50,21 +50,23 @@ impl Membership {
 
     /// Dials a configured address until the node there is known.
     async fn find(&self, bootstrap: &Peer) -> NodeId {
-        let mut attempts = 0;
+        let mut attempts = 0_u32;
         loop {
+            attempts += 1;
             match self.cluster.pool().dial_unknown(&bootstrap.addr).await {
                 Ok(id) if bootstrap.id.is_none_or(|wanted| wanted == id) => {
                     if self.gossip_at(id, &bootstrap.addr).await {
                         return id;
                     }
                 }
+                // A pool's secret keeps the address of a node that has moved, which must not fill the log.
+                _ if !attempts.is_power_of_two() => {}
                 Ok(id) => tracing::warn!(
                     addr = bootstrap.addr, found = %id,
                     "a different node than the configured one responds at this address; correct the peer's ID or address"
                 ),
                 Err(error) => tracing::warn!(addr = bootstrap.addr, %error, "cannot reach a peer; retrying"),
             }
-            attempts += 1;
             tokio::time::sleep(self.jittered(DIAL_BACKOFF.wait(attempts))).await;
         }
     }

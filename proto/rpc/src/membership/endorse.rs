@@ -51,7 +51,10 @@ impl Agreement {
     #[boxed]
     pub async fn endorse_reported(&self) {
         let (cluster, trust) = (self.cluster(), self.cluster().pool().trust());
-        let Some(roster) = trust.gateway_key().and(trust.roster()) else { return };
+        // A pool's gateway may have its whole roster from one node, which could hide the other voters.
+        let Some(roster) = trust.gateway_key().and(trust.roster()).filter(|_| !trust.is_pool()) else {
+            return;
+        };
         let before = cluster.layout();
         let verified = self.verified_layout();
         let mut voters = voters(&roster, verified.as_deref());

@@ -16,13 +16,18 @@ pub const RETENTION: Duration = Duration::from_hours(1);
 pub const STEP: Duration = Duration::from_secs(15);
 /// Samples per gateway.
 pub const MAX_SAMPLES: usize = (RETENTION.as_secs() / STEP.as_secs()) as usize;
-/// The maximum number of listed gateways. A new one evicts the gateway that has been silent longest.
+/// The maximum number of listed gateways. A new one evicts one that has deregistered, or else the one that has been silent longest.
 const MAX_GATEWAYS: usize = 64;
 
 /// What identifies a gateway across restarts, which change its ID: zone, host name and S3 address.
 pub type GatewayKey = (Option<String>, String, String);
 
 impl GatewayInfo {
+    /// The gateways of a pool share their ID.
+    pub fn is_same_process(&self, other: &Self) -> bool {
+        (self.id, &self.hostname, &self.address) == (other.id, &other.hostname, &other.address)
+    }
+
     pub fn key(&self) -> GatewayKey {
         (self.zone.clone(), self.hostname.clone(), self.address.clone())
     }
@@ -35,6 +40,7 @@ pub struct Directory(Mutex<BTreeMap<GatewayKey, Entry>>);
 struct Entry {
     info: GatewayInfo,
     last_seen: Duration,
+    has_deregistered: bool,
     traffic: TrafficSamples,
     bandwidth: Option<BandwidthReport>,
 }
@@ -47,15 +53,27 @@ impl Directory {
         now: Duration,
     ) {
         let mut entries = self.0.lock();
-        let mut traffic = entries.remove(&info.key()).map(|entry| entry.traffic).unwrap_or_default();
+        // A pool's gateway changes its zone when it has measured it.
+        let earlier =
+            entries.extract_if(.., |key, entry| *key == info.key() || entry.info.is_same_process(&info));
+        let mut traffic = earlier.last().map(|(_, entry)| entry.traffic).unwrap_or_default();
         merge_samples(&mut traffic, samples);
         if entries.len() >= MAX_GATEWAYS
-            && let Some(oldest) =
-                entries.iter().min_by_key(|(_, entry)| entry.last_seen).map(|(key, _)| key.clone())
+            && let Some(oldest) = entries
+                .iter()
+                .min_by_key(|(_, entry)| (!entry.has_deregistered, entry.last_seen))
+                .map(|(key, _)| key.clone())
         {
             entries.remove(&oldest);
         }
-        entries.insert(info.key(), Entry { info, last_seen: now, traffic, bandwidth });
+        entries
+            .insert(info.key(), Entry { info, last_seen: now, has_deregistered: false, traffic, bandwidth });
+    }
+
+    pub fn deregister(&self, info: &GatewayInfo) {
+        for entry in self.0.lock().values_mut() {
+            entry.has_deregistered |= entry.info.is_same_process(info);
+        }
     }
 
     /// The gateways that were heard from within [`RETENTION`].
@@ -64,7 +82,8 @@ impl Directory {
         entries.retain(|_, entry| now.saturating_sub(entry.last_seen) < RETENTION);
         let record = |entry: &Entry| GatewayRecord {
             info: entry.info.clone(),
-            silent_secs: now.saturating_sub(entry.last_seen).as_secs(),
+            silent_secs: if entry.has_deregistered { RETENTION } else { now.saturating_sub(entry.last_seen) }
+                .as_secs(),
             traffic: if with_traffic { entry.traffic.clone() } else { TrafficSamples::new() },
             bandwidth: entry.bandwidth,
         };

@@ -12,6 +12,7 @@ mod clones;
 mod discovery;
 mod endorse;
 mod exchange;
+mod first_contact;
 pub mod gateways;
 mod journal;
 pub mod layout_consensus;
@@ -25,6 +26,7 @@ mod sparse;
 pub mod usage_report;
 
 use crate::cluster::Cluster;
+use crate::error::Refusal;
 use crate::membership::one_way::{Direction, OneWay};
 use crate::message::membership::{Forgotten, PeerInfo};
 use crate::roster::signed::Claim;
@@ -95,6 +97,8 @@ pub struct Membership {
     active_exchanges: Mutex<BTreeMap<NodeId, bool>>,
     /// Whether any peer has answered since the last round.
     answered: AtomicBool,
+    /// Why the nodes refused a pool's gateway at its start.
+    first_refusal: OnceLock<Refusal>,
     started: Duration,
 }
 
@@ -156,6 +160,7 @@ impl Membership {
             highest_round: Mutex::default(),
             gossip_now: Notify::new(),
             active_exchanges: Mutex::default(),
+            first_refusal: OnceLock::new(),
             answered: AtomicBool::new(false),
         })
     }
@@ -470,6 +475,17 @@ impl Membership {
 
     /// Starts the background tasks of gossip. They end with the node's other tasks.
     pub fn start(self: &Arc<Self>) {
+        if !self.cluster.pool().trust().is_pool() {
+            return self.start_gossip();
+        }
+        let this = self.clone();
+        self.cluster.env().spawn("first contact", async move {
+            this.make_first_contact().await;
+            this.start_gossip();
+        });
+    }
+
+    fn start_gossip(self: &Arc<Self>) {
         self.start_discovery();
         self.start_roster_sync();
         let this = self.clone();

@@ -408,6 +408,12 @@ pub struct AnnounceGateway {
     pub bandwidth: Option<BandwidthReport>,
 }
 
+/// Tells a storage node that a gateway has stopped on purpose. Nodes before 0.5 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeregisterGateway {
+    pub info: GatewayInfo,
+}
+
 /// Asks for the gateways that have announced themselves. Nodes before 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListGateways {
@@ -417,7 +423,7 @@ pub struct ListGateways {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayRecord {
     pub info: GatewayInfo,
-    /// The time since its last announcement.
+    /// The time since its last announcement. An hour means that it has deregistered, and is listed only for its traffic.
     pub silent_secs: u64,
     pub traffic: TrafficSamples,
     /// The rates and limits in the gateway's last announcement.
@@ -460,4 +466,5 @@ message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false, from: Gate
 message!(SyncRoster => Option<ByteBuf>, 50, Small, epoch: false, from: Members);
 message!(ReadLayout => LayoutRegister, 54, Small, epoch: false, from: Gateways);
 message!(MergeRoster => MergeRoster, 55, Small, epoch: false, from: Members);
+message!(DeregisterGateway => (), 59, Small, epoch: false, from: Gateways);
 message!(ReadBandwidth => BandwidthReport, 58, Small, epoch: false, from: Gateways);

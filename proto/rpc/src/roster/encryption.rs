@@ -25,7 +25,7 @@ impl Encryption {
     /// `statements` must already be authorized. Their order does not matter.
     pub(super) fn of(statements: &[&Statement]) -> Self {
         let state_in = |statement: &&Statement| match statement {
-            Statement::NewKey(NewKey { state, .. }) => Some(*state),
+            Statement::NewKey(NewKey { state, .. }) | Statement::Pool { keys: state, .. } => Some(*state),
             Statement::Invite(invitation) if invitation.grant.gateway => Some(invitation.keys),
             _ => None,
         };

@@ -158,6 +158,12 @@ pub enum Statement {
     Confirm { admissions: BTreeSet<Hash> },
     /// Starts a review after the removal of a gateway. Signed by the root key.
     Review(Review),
+    /// Marks a gateway's key as that of a pool. Signed by the root key. Release 0.4 ignores this, and sees one ordinary gateway.
+    Pool {
+        gateway: NodeId,
+        /// As [`Invitation::keys`].
+        keys: KeyState,
+    },
 }
 
 /// A statement and its signatures.

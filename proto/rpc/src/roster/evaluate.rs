@@ -28,6 +28,7 @@ pub(super) struct Evaluation {
     pub(super) admissions: BTreeMap<NodeId, Hash>,
     /// The `Admit` entries that are final.
     pub(super) confirmed: BTreeSet<Hash>,
+    pub(super) pools: BTreeSet<NodeId>,
     pub(super) requires_signatures: bool,
     pub(super) secret_retired: bool,
     pub(super) review: Option<Review>,
@@ -126,6 +127,7 @@ impl Evaluation {
                 self.invite(parsed, invitation, vec![parsed.id]);
             }
             Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
+            Some(Statement::Pool { gateway, .. }) => _ = self.pools.insert(*gateway),
             Some(Statement::RetireSecret) => self.secret_retired = true,
             Some(Statement::Review(review)) => self.review = self.review.max(Some(*review)),
             Some(Statement::RequireSignatures { admissions }) => {

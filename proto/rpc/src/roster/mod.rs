@@ -12,6 +12,7 @@ pub mod file;
 pub mod identity;
 pub(crate) mod key;
 mod merge;
+pub mod pool;
 pub mod row_keys;
 pub mod signed;
 #[cfg(test)]
@@ -223,6 +224,11 @@ impl Roster {
 
     pub fn gateways(&self) -> impl Iterator<Item = &RosterMember> {
         self.members().filter(|member| member.role == MemberRole::Gateway)
+    }
+
+    /// Whether a key belongs to a gateway pool, removed or not.
+    pub fn is_pool(&self, key: NodeId) -> bool {
+        self.state.pools.contains(&key)
     }
 
     pub fn removed_members(&self) -> impl Iterator<Item = &RosterMember> {

@@ -21,6 +21,7 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
 const CHECKSUM_DIGITS: usize = 4;
 const GROUP_DIGITS: usize = 6;
 const TOKEN_PREFIX: &str = "hl1-";
+pub(super) const POOL_PREFIX: &str = "hlp1-";
 
 /// Why a text is not a recovery key or a token. The message never includes the input, which may be a secret.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -33,14 +34,23 @@ pub enum TextError {
     NotToken,
     #[error("the token is incomplete or has a typing error: copy the whole of it")]
     DamagedToken,
+    #[error(
+        "this is the secret of a gateway pool, which needs no setup: run `hayloft gateway` with it in HAYLOFT_JOIN_TOKEN"
+    )]
+    PoolSecret,
+    #[error(
+        "this is not a pool's secret, which begins with `hlp1-`: create one with `hayloft invite NAME --gateway --pool`. A token that begins \
+         with `hl1-` is for `hayloft join` or `hayloft server`"
+    )]
+    NotPoolSecret,
 }
 
-fn encode(bytes: &[u8]) -> String {
+pub(super) fn encode(bytes: &[u8]) -> String {
     BASE32.encode(bytes) + &BASE32.encode(blake3::hash(bytes).as_bytes())[..CHECKSUM_DIGITS]
 }
 
 /// The digits of a text in their canonical form.
-fn digits(text: &str) -> String {
+pub(super) fn digits(text: &str) -> String {
     let canonical = |c: char| match c.to_ascii_uppercase() {
         'O' => '0',
         'I' | 'L' => '1',
@@ -53,7 +63,7 @@ fn digits(text: &str) -> String {
 }
 
 /// `None` unless the checksum matches.
-fn decode(digits: &str) -> Option<Vec<u8>> {
+pub(super) fn decode(digits: &str) -> Option<Vec<u8>> {
     let payload = digits.get(..digits.len().checked_sub(CHECKSUM_DIGITS)?)?;
     let bytes = BASE32.decode(payload.as_bytes()).ok()?;
     (encode(&bytes) == digits).then_some(bytes)
@@ -159,6 +169,9 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, TextError> {
         let all = digits(text);
+        if all.starts_with(&digits(POOL_PREFIX)) {
+            return Err(TextError::PoolSecret);
+        }
         let rest = all.strip_prefix(&digits(TOKEN_PREFIX)).ok_or(TextError::NotToken)?;
         let parse = |bytes: Vec<u8>| {
             let (seed, rest) = bytes.split_first_chunk()?;

@@ -121,6 +121,26 @@ impl Trust {
         Self { cluster, secret, key: None, state, store: None, saved, planted: OnceLock::new() }
     }
 
+    /// A copy whose changes are neither shared nor saved.
+    pub(crate) fn isolated(&self) -> Arc<Self> {
+        Arc::new(Self {
+            key: self.key.clone(),
+            ..Self::with_state(self.cluster, self.secret.clone(), self.state.get())
+        })
+    }
+
+    /// Whether this member is one of a pool's gateways.
+    pub fn is_pool(&self) -> bool {
+        self.roster().zip(self.key()).is_some_and(|(roster, key)| roster.is_pool(key.id()))
+    }
+
+    /// Keys for `purpose` that other gateways can derive too: one for an encrypted cluster, until its next key rotation, and one for a pool.
+    pub fn shared_keys(&self, purpose: &str) -> Vec<[u8; 32]> {
+        let pool = self.key().filter(|_| self.is_pool()).and_then(SigningKey::seed);
+        let secrets = self.ring().map(|ring| *ring.secret()).into_iter().chain(pool);
+        secrets.map(|secret| blake3::derive_key(purpose, &secret)).collect()
+    }
+
     /// Fails for a daemon that no member would accept, such as one whose key file was lost.
     pub fn check_own_key(&self) -> Result<(), TrustError> {
         match self.key.as_ref().map(SigningKey::id) {

@@ -39,7 +39,7 @@ use crate::cluster::Cluster;
 use crate::quorum::stragglers::Stragglers;
 use dots::Dots;
 use hayloft_common::id::BucketId;
-use read::Reader;
+use read::{Reader, Writers};
 use session::Sessions;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -90,7 +90,7 @@ impl K2v {
         sort_keys: &[String],
         monotonic: bool,
     ) -> Result<Vec<Option<Item>>, K2vError> {
-        Ok(self.reader(bucket, partition_key, monotonic).items(sort_keys).await?.0)
+        Ok(self.reader(bucket, partition_key, monotonic).items(sort_keys, Writers::Needed).await?.0)
     }
 
     /// A page of a range of one partition key.

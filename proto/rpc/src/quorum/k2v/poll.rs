@@ -10,7 +10,7 @@
 
 use super::K2v;
 use super::range::MergedItem;
-use super::read::Reader;
+use super::read::{Reader, Writers};
 use super::session::WakeReason;
 use super::types::{Items, K2vError, RangeChanges};
 use crate::message::k2v::{K2vWatch, K2vWatched, Want};
@@ -65,7 +65,7 @@ impl Target {
     async fn read(&mut self, reader: &Reader) -> Result<ReadOutcome, K2vError> {
         match self {
             Self::Item { sort_key, seen } => {
-                let (items, nodes) = reader.items(std::slice::from_ref(sort_key)).await?;
+                let (items, nodes) = reader.items(std::slice::from_ref(sort_key), Writers::Needed).await?;
                 let item = items.into_iter().flatten().find(|item| item.is_newer_than(seen));
                 Ok(item.map_or(ReadOutcome::Unchanged(nodes), |item| ReadOutcome::Change(Change::Item(item))))
             }

@@ -5,7 +5,7 @@
 //! merged items, and excluded rows cost little bandwidth.
 
 use super::all_nodes::is_before;
-use super::read::{Reader, decode, merge_rows};
+use super::read::{Writers, Reader, decode, merge_rows};
 use super::row_hash;
 use super::types::{K2vError, MAX_PAGE_BYTES, RangePage, RangeQuery};
 use crate::cluster::Cluster;
@@ -82,6 +82,7 @@ fn classify(
     cluster: &Cluster,
     copies: &ReplicaEntries<'_>,
     read_excluded_rows: bool,
+    is_stable: bool,
 ) -> Result<Verdict, K2vError> {
     if is_seen(cluster, copies) {
         return Ok(Verdict::Excluded);
@@ -102,7 +103,7 @@ fn classify(
             None => rows.push(None),
         }
     }
-    let (merged, replicas_agree) = merge_rows(rows)?;
+    let (merged, replicas_agree) = merge_rows(rows, is_stable)?;
     Ok(merged.map_or(Verdict::Excluded, |row| Verdict::Row(Box::new(row), replicas_agree)))
 }
 
@@ -144,7 +145,7 @@ impl Reader {
             let key = std::str::from_utf8(key).map_err(|e| K2vError::Damaged(e.to_string()))?.to_owned();
             // A poll returns only rows changed since its marker, so a replica that sent no entry may still hold an older state.
             let partial = want == Want::Unseen && copies.iter().any(Option::is_none);
-            match classify(&self.cluster, copies, needs_write_back)? {
+            match classify(&self.cluster, copies, needs_write_back, replies.is_stable)? {
                 Verdict::Excluded => {}
                 Verdict::Row(row, replicas_agree) if !partial => {
                     if !replicas_agree || needs_write_back {
@@ -163,7 +164,8 @@ impl Reader {
             to_read.reverse();
             delivered.reverse();
         }
-        let (read, _) = self.items(&to_read).await?;
+        let writers = if delivered.iter().any(Option::is_some) { Writers::All } else { Writers::Needed };
+        let (read, _) = self.items(&to_read, writers).await?;
         if let Some(unread) = to_read.get(read.len()) {
             // The read by key reached its byte limit, so the page ends at the first unread key.
             next = Some(unread.clone().into_bytes());

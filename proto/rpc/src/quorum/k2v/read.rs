@@ -33,6 +33,14 @@ pub(super) struct Reader {
     pub(super) extra_node: Option<NodeId>,
 }
 
+/// Which superseded writers an item that is read has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writers {
+    /// As stored, for a comparison of hashes.
+    All,
+    Needed,
+}
+
 /// A quorum's replies.
 pub(super) struct Replies<T> {
     pub(super) all: Vec<(NodeId, T)>,
@@ -45,27 +53,26 @@ pub(super) fn decode(bytes: &[u8]) -> Result<K2vItemRow, K2vError> {
     codec::decode(bytes).map_err(|e| K2vError::Damaged(e.to_string()))
 }
 
-/// Merges the replicas' copies of one row. Also returns whether all were identical.
+/// Merges the replicas' copies of one row. Also returns whether all were identical. `is_stable` is that of their [`Replies`].
 pub(super) fn merge_rows<'a>(
     rows: impl IntoIterator<Item = Option<&'a [u8]>>,
+    is_stable: bool,
 ) -> Result<(Option<K2vItemRow>, bool), K2vError> {
-    let mut rows = rows.into_iter();
-    let first = rows.next().flatten();
-    let mut merged = first.map(decode).transpose()?;
-    let mut replicas_agree = true;
-    for row in rows {
-        if row == first {
-            continue;
-        }
-        replicas_agree = false;
-        if let Some(row) = row.map(decode).transpose()? {
-            match &mut merged {
-                Some(merged) => merged.merge(&row),
-                None => merged = Some(row),
-            }
-        }
+    let mut rows: Vec<_> = rows.into_iter().collect();
+    rows.dedup();
+    let replicas_agree = rows.len() <= 1;
+    let mut copies = rows.iter().flatten().map(|row| decode(row)).collect::<Result<Vec<_>, _>>()?;
+    let first = if replicas_agree { copies.pop() } else { copies.first().cloned() };
+    let Some(mut merged) = first else { return Ok((None, replicas_agree)) };
+    copies.iter().skip(1).for_each(|copy| merged.merge(copy));
+    if is_stable && !rows.contains(&None) {
+        merged.item.omit_settled_writers(|writer, up_to| {
+            copies
+                .iter()
+                .all(|copy| copy.item.writers().get(&writer).is_some_and(|state| state.up_to == up_to))
+        });
     }
-    Ok((merged, replicas_agree))
+    Ok((Some(merged), replicas_agree))
 }
 
 impl Reader {
@@ -114,6 +121,7 @@ impl Reader {
     pub(super) async fn items(
         &self,
         sort_keys: &[String],
+        writers: Writers,
     ) -> Result<(Vec<Option<Item>>, Vec<NodeId>), K2vError> {
         let (mut items, mut nodes): (Vec<Option<Item>>, Vec<NodeId>) = (Vec::new(), Vec::new());
         let mut bytes = 0;
@@ -130,7 +138,7 @@ impl Reader {
             for index in 0..row_count.min(rest.len()) {
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
                 let (merged, replicas_agree) =
-                    merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
+                    merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])), replies.is_stable && writers == Writers::Needed)?;
                 if let Some(row) =
                     merged.as_ref().filter(|_| !replicas_agree || (self.monotonic && !replies.is_stable))
                 {
@@ -173,5 +181,47 @@ impl Reader {
             });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::k2v::WriterId;
+
+    /// The row after each of `count` gateways has replaced the value.
+    fn rewritten(count: u64) -> Vec<u8> {
+        let mut item = Item::new();
+        for n in 1..=count {
+            assert!(item.insert(WriterId(n), n, &item.context(), Some(n.to_string().into())));
+        }
+        codec::encode(&K2vItemRow {
+            bucket: BucketId::default(),
+            partition_key: String::new(),
+            sort_key: String::new(),
+            item,
+        })
+    }
+
+    fn read(counts: [u64; 2], is_stable: bool) -> Item {
+        let rows = counts.map(rewritten);
+        merge_rows(rows.iter().map(|row| Some(&row[..])), is_stable).unwrap().0.unwrap().item
+    }
+
+    #[test]
+    fn a_token_does_not_grow_with_the_number_of_gateway_starts() {
+        for counts in [[5, 5], [1000, 1000], [999, 1000]] {
+            assert_eq!(read(counts, true).writers().len(), 5);
+        }
+        assert_eq!(read([100, 100], false).writers().len(), 100);
+    }
+
+    #[test]
+    fn a_token_supersedes_the_value_of_a_stale_replica_in_its_quorum() {
+        for stale in 1..40 {
+            let mut item = decode(&rewritten(stale)).unwrap().item;
+            item.discard(&read([stale, 40], true).context());
+            assert!(item.values().is_empty(), "{stale}");
+        }
     }
 }

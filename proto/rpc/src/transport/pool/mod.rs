@@ -89,6 +89,13 @@ impl Pool {
         Self { inner: Arc::new(inner) }
     }
 
+    /// An empty pool with a copy of this one's roster, so that its peers cannot change the original.
+    pub(crate) fn isolated(&self) -> Self {
+        let Inner { env, secure, member, limits, .. } = &*self.inner;
+        let member = Member { trust: member.trust.isolated(), ..member.clone() };
+        Self::new(env.clone(), secure.clone(), member, Limits { padding: 0, ..(**limits).clone() })
+    }
+
     pub(crate) fn max_streams(&self) -> u32 {
         self.inner.limits.max_streams
     }

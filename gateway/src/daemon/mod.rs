@@ -3,8 +3,10 @@
 //! [`start`] takes its environment from the caller, so that the simulator runs the same gateway on a simulated network and clock. [`run`] uses
 //! the operating system's, and waits for the signal to stop.
 
+mod gauges;
+
 use crate::admin::console::{AdminWithConsole, Console, Setup};
-use crate::admin::health::{Monitor, set_gauges};
+use crate::admin::health::Monitor;
 use crate::admin::layout_changes::LayoutManager;
 use crate::admin::minio::WithMinioPaths;
 use crate::admin::{Access, Admin, Alerts, Announcer, Domains};
@@ -15,18 +17,20 @@ use crate::api::s3::unknown::UnknownNameHandler;
 use crate::api::s3::{Polls, S3Api, S3Config};
 use crate::api::sts::WithSts;
 use crate::api::web::Web;
+use crate::credentials::{self, Credentials};
 use crate::data::Gateway;
 use crate::data::store::cluster::ClusterStore;
 use crate::data::store::reachable::ReachableStore;
 use crate::http::access_log::AccessLog;
-use crate::http::acme::Acme;
+use crate::http::acme::{Acme, AcmeError};
 use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::{Tls, TlsFiles};
+use crate::jobs::certificates::ClusterCertificates;
 use crate::jobs::delivery::{self, Delivery};
 use crate::jobs::layout::LayoutDriver;
 use crate::jobs::reseal::Resealer;
-use crate::jobs::{event_log, lifecycle, migration, snapshots};
+use crate::jobs::{event_log, lease, lifecycle, migration, snapshots};
 use crate::limits::DomainConfig;
 use crate::remote::s3_client::S3Connector;
 use anyhow::Context as _;
@@ -38,17 +42,11 @@ use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::network::Network;
 use hayloft_common::service;
 use hayloft_common::stamp::HybridClock;
-use hayloft_common::telemetry::metric::{
-    ApiMetrics, BlockBufferMetrics, ClusterMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics,
-    certificate_expiry, peer_rtt, waiting_polls,
-};
-use hayloft_common::telemetry::worker::WorkerMetrics;
-use hayloft_common::worker::{self, Host as _};
+use hayloft_common::telemetry::metric::{ApiMetrics, IgnoredMetrics, Metrics, RpcMetrics};
+use hayloft_common::worker;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
-use hayloft_proto::roster::file::{RosterFile, RosterStore, SavedRoster};
-use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
@@ -57,7 +55,7 @@ use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -65,6 +63,9 @@ use tokio_util::task::TaskTracker;
 
 /// The poll interval for the certificate files.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A migration keeps a progress record for each gateway's name. Pools draw from this many names, because their host names never repeat.
+const POOL_MIGRATION_SLOTS: u64 = 64;
 
 /// The inputs of a gateway without its HTTP ports.
 pub struct Parts {
@@ -201,6 +202,7 @@ struct Ports {
     traffic: Arc<Traffic>,
     announcer: Arc<Announcer>,
     access_log: Option<Arc<AccessLog>>,
+    is_draining: Arc<AtomicBool>,
     stop: CancellationToken,
     running: TaskTracker,
 }
@@ -221,6 +223,7 @@ impl Ports {
         let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
+        config.is_draining = self.is_draining.clone();
         config.max_connections += extra_connections;
         // Raise the per-address limit too, because one application often holds many long polls.
         config.max_per_address += extra_connections;
@@ -245,27 +248,23 @@ pub async fn run(
     let config = reloads.borrow_and_update().clone();
     let config = &*config;
     advise_on_tcp(&*env.net);
-    let identity = match &config.identity_file {
-        Some(path) => Identity::load_or_create(path)?,
-        None => Identity::generate()?,
-    };
+    let Credentials { identity, trust, peers, zone } = Credentials::load(config, &env)?;
     let core = start(Parts {
         env: env.clone(),
         secure: Arc::new(TlsSecure::new(&identity)?),
-        trust: trust(config, &identity, &env)?,
-        zone: config.zone.clone(),
+        trust,
+        zone: zone.clone(),
         mode: config.consistency_mode,
-        storage_peers: config.storage_peers.clone(),
+        storage_peers: peers,
         domain: config.into(),
         rpc: Limits::default(),
     });
     let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION"))?);
     core.membership.cluster().observe(RpcMetrics::new(&metrics)?);
-    let (zone, s3_addr) = (config.zone.clone(), config.s3_api.api_bind_addr.clone());
+    let s3_addr = config.s3_api.api_bind_addr.clone();
     let announcer = Announcer::new(core.env.clone(), core.membership.clone(), zone, s3_addr);
     announcer.bandwidth.export(&metrics)?;
     announcer.bandwidth.follow(bandwidth_file).await;
-    env.spawn("announce the gateway", announcer.clone().run());
     let ports = Ports {
         env: env.clone(),
         limits: config.limits.clone(),
@@ -274,10 +273,13 @@ pub async fn run(
         traffic: core.traffic.clone(),
         announcer,
         access_log: open_access_log(config, &env)?,
+        is_draining: Arc::default(),
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
     };
-    let acme = Acme::open(&core.env, &config.s3_api).await?;
+    let announcing = ports.stop.clone().run_until_cancelled_owned(ports.announcer.clone().run());
+    env.spawn("announce the gateway", async move { _ = announcing.await });
+    let mut acme = open_acme(config, &core).await?;
     let tls = load_tls(config, &env, &ports.stop).await?.or(acme.as_ref().map(Acme::tls));
     let secure = tls.is_some();
     if !secure {
@@ -301,19 +303,31 @@ pub async fn run(
         release.await;
         monitor.set_s3_gated(false);
         ready_to_serve(&core).await;
+        if let Some(acme) = &mut acme
+            && let Err(error) = acme.load().await
+        {
+            tracing::warn!(%error, "cannot load the TLS certificate yet");
+        }
+    };
+    let stop = async {
+        tokio::select! { biased;
+            () = stop => Ok(()),
+            error = credentials::refused(&core.membership) => Err(error),
+        }
     };
     tokio::pin!(stop);
     tokio::select! {
         biased;
-        () = &mut stop => {
+        result = &mut stop => {
             ports.stop.cancel();
-            return Ok(());
+            return result;
         }
         () = released => {}
     }
     open_k2v_and_web(config, &core, &ports, tls.clone()).await?;
     let s3_addr =
         ports.open("s3", &config.s3_api.api_bind_addr, tls, Arc::new(s3), config.k2v_api.max_polls).await?;
+    monitor.set_wants_traffic(true);
     tracing::info!(node = %identity.id(), addr = s3_addr, tls = secure, "gateway is up");
     if let Some(acme) = acme {
         env.spawn("acme", acme.run(ports.stop.clone()));
@@ -321,16 +335,43 @@ pub async fn run(
     ports.announcer.announce_start().await;
     service::ready();
     start_watchdog(&env);
-    stop.await;
-    tracing::info!("stopping");
+    let result = stop.await;
+    monitor.set_wants_traffic(false);
+    shut_down(&core, &ports, delivery, if result.is_ok() { config.shutdown_delay } else { Duration::ZERO })
+        .await;
+    result
+}
+
+/// Keeps serving for `delay`, so that load balancers see the failed readiness check before the ports close.
+async fn shut_down(core: &Core, ports: &Ports, delivery: Delivery, delay: Duration) {
+    tracing::info!(?delay, "stopping");
     service::stopping();
-    ports.stop.cancel();
-    ports.running.close();
-    tokio::join!(ports.running.wait(), delivery.stop());
+    ports.is_draining.store(true, Ordering::Relaxed);
+    let drain = async {
+        tokio::time::sleep(delay).await;
+        ports.stop.cancel();
+        ports.running.close();
+        ports.running.wait().await;
+        ports.announcer.deregister().await;
+    };
+    let hand_over = async {
+        delivery.stop().await;
+        lease::release_all(&core.gateway).await;
+    };
+    tokio::join!(drain, hand_over);
     if let Some(log) = &ports.access_log {
         log.flush().await;
     }
-    Ok(())
+}
+
+async fn open_acme(config: &GatewayConfig, core: &Core) -> Result<Option<Acme>, AcmeError> {
+    let trust = core.membership.cluster().pool().trust();
+    if trust.is_pool() {
+        let store = ClusterCertificates::new(core.gateway.clone(), trust.clone(), &config.s3_api);
+        Acme::open_shared(&core.env, &config.s3_api, Arc::new(store)).await
+    } else {
+        Acme::open(&core.env, &config.s3_api).await
+    }
 }
 
 async fn open_k2v_and_web(
@@ -387,7 +428,8 @@ fn start_background_work(
     worker::start(gateway, lifecycle::LifecycleRules(request_count(&core.traffic)));
     worker::start(gateway, lifecycle::Converter::new(env, &request_count(&core.traffic)));
     worker::start(gateway, snapshots::ScheduledSnapshots);
-    worker::start(gateway, migration::Migration::new(&instance));
+    let slot = config.pool_secret().map(|_| format!("pool {}", env.random_u64() % POOL_MIGRATION_SLOTS));
+    worker::start(gateway, migration::Migration::new(slot.as_ref().unwrap_or(&instance)));
     worker::start(gateway, event_log::EventLog);
     let options =
         delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
@@ -399,15 +441,6 @@ fn start_background_work(
         stop.run_until_cancelled(alerts).await;
     });
     delivery
-}
-
-fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Result<Arc<Trust>> {
-    let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();
-    let store =
-        config.roster_file.clone().map(|path| RosterFile::new(env.clone(), path) as Arc<dyn RosterStore>);
-    let trust = Trust::new(identity.signing_key(), config.rpc_secret().cloned(), saved, store)?;
-    trust.check_own_key()?;
-    Ok(trust)
 }
 
 /// Identifies this gateway, across restarts.
@@ -433,7 +466,7 @@ async fn open_operator_ports(
     let env = &ports.env;
     let admin = Arc::new(admin(config, core, ports, tls.clone(), monitor));
     env.spawn("health of the nodes", admin.clone().watch_nodes());
-    register_gauges(&ports.metrics, &admin, config)?;
+    gauges::register(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {
         env: core.env.clone(),
         admin: admin.clone(),
@@ -545,49 +578,4 @@ fn admin(
         tls,
         domains: Domains { s3: config.s3_api.root_domain.clone(), web: config.s3_web.root_domain.clone() },
     }
-}
-
-/// Updates the cluster and buffer gauges before each scrape.
-fn register_gauges(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
-    let gauges = ClusterMetrics::new(metrics)?;
-    let buffers = BlockBufferMetrics::new(metrics)?;
-    let workers = WorkerMetrics::new(metrics)?;
-    let rtt = peer_rtt(metrics)?;
-    let polls = waiting_polls(metrics)?;
-    let certificate = admin.tls.is_some().then(|| certificate_expiry(metrics)).transpose()?;
-    if let hayloft_common::config::Compression::Level(level) = config.compression_level {
-        buffers.compression_level.set(i64::from(level));
-    }
-    let admin = admin.clone();
-    let as_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-    metrics.on_scrape(move || {
-        set_gauges(&gauges, &admin.monitor.health());
-        workers.update(admin.gateway.workers());
-        admin.monitor.refresh_for_metrics();
-        let layout = admin.membership.cluster().layout();
-        gauges.set_replication_factor(layout.current.parameters.replication_factor);
-        let (uploads, downloads) = admin.gateway.free_memory();
-        buffers.ram_buffer_free_kb.set(as_i64((uploads + downloads) / 1024));
-        polls.set(as_i64(admin.gateway.items.waiting_polls()));
-        let expiry = admin.tls.as_ref().and_then(|tls| tls.expires_secs());
-        if let (Some(certificate), Some(expiry)) = (&certificate, expiry) {
-            certificate.set(i64::try_from(expiry).unwrap_or(i64::MAX));
-        }
-        let pool = admin.membership.cluster().pool();
-        let now = admin.membership.cluster().env().now();
-        for (node, role) in &layout.current.roles {
-            let (stats, capacity) = (pool.peer_stats(*node), role.capacity.to_string());
-            let labels = [&node.to_string(), &capacity, "0", &role.zone];
-            gauges.layout_node_connected.with_label_values(&labels).set(i64::from(stats.connected));
-            let last_seen = stats.last_received.filter(|_| !stats.connected);
-            let downtime = last_seen.map_or(Duration::ZERO, |last_seen| now.saturating_sub(last_seen));
-            gauges.layout_node_disconnected_time.with_label_values(&labels).set(downtime.as_secs_f64());
-        }
-        for info in admin.membership.peers() {
-            if let Some(time) = pool.peer_stats(info.id).srtt {
-                rtt.with_label_values(&[&info.id.to_string()]).set(time.as_secs_f64());
-            }
-        }
-    });
-    Ok(())
 }
