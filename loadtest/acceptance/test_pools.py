@@ -67,6 +67,8 @@ def test_any_gateway_continues_what_another_began(cluster: Cluster, pool: Pool, 
     upload = {**name, "UploadId": first.s3().create_multipart_upload(**name)["UploadId"]}
     etag = first.s3().upload_part(**upload, PartNumber=1, Body=b"page")["ETag"]
     first.s3().put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "index.html"}})
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+    first.s3().put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
     temporary = first.s3(service="sts").get_session_token()["Credentials"]
     token = admin(cluster, "CreateAdminToken", {"name": "shared", "scope": ["*"]})["secretToken"]
     session = fetch(f"{first.admin_url}/session", method="POST", body=json.dumps({"token": token}).encode())

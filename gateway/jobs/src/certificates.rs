@@ -1,4 +1,4 @@
-//! Keeps a pool's ACME account, certificate and challenges in a settings row, which is encrypted if the cluster is.
+//! Keeps a pool's ACME account, certificate and challenges in settings rows, which are encrypted if the cluster is.
 
 use crate::lease::NodeLease;
 use futures::FutureExt as _;
@@ -25,8 +25,8 @@ struct Record {
 pub struct ClusterCertificates {
     gateway: Arc<Gateway>,
     trust: Arc<Trust>,
-    /// Follows from the CA and the names. No bucket has this ID.
-    row: BucketId,
+    /// The CA and the names.
+    subject: String,
 }
 
 fn number(document: Document) -> u16 {
@@ -44,10 +44,13 @@ fn failed(error: impl std::fmt::Display) -> AcmeError {
 impl ClusterCertificates {
     pub fn new(gateway: Arc<Gateway>, trust: Arc<Trust>, config: &S3ApiConfig) -> Self {
         let names: BTreeSet<&str> = config.acme_names.iter().map(String::as_str).collect();
-        let hash = Hash::of(
-            format!("acme {} {}", config.acme_directory, Vec::from_iter(names).join(" ")).as_bytes(),
-        );
-        Self { gateway, trust, row: BucketId(std::array::from_fn(|at| hash.0[at])) }
+        Self { gateway, trust, subject: format!("{} {}", config.acme_directory, Vec::from_iter(names).join(" ")) }
+    }
+
+    /// An ID that no bucket has. Each document has its own row, so that polling the challenges transfers little.
+    fn row(&self, document: Document) -> BucketId {
+        let hash = Hash::of(format!("acme {} {}", number(document), self.subject).as_bytes());
+        BucketId(std::array::from_fn(|at| hash.0[at]))
     }
 
     fn review(&self) -> Option<Hash> {
@@ -58,7 +61,7 @@ impl ClusterCertificates {
 impl SharedStore for ClusterCertificates {
     fn read(&self, document: Document) -> BoxFuture<'_, Result<Option<Stored>, AcmeError>> {
         Box::pin(async move {
-            let settings = self.gateway.control.settings(self.row).await.map_err(failed)?;
+            let settings = self.gateway.control.read_settings(self.row(document)).await.map_err(failed)?;
             let record: Option<Record> = read_record(&settings.row, number(document));
             Ok(record.map(|record| Stored {
                 bytes: record.text.into(),
@@ -70,13 +73,13 @@ impl SharedStore for ClusterCertificates {
     fn write(&self, document: Document, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), AcmeError>> {
         Box::pin(async move {
             let record = Record { text: String::from_utf8(bytes).map_err(failed)?, review: self.review() };
-            self.gateway.control.set_record(self.row, number(document), &record).await.map_err(failed)
+            self.gateway.control.set_record(self.row(document), number(document), &record).await.map_err(failed)
         })
     }
 
     fn take_lease(&self) -> BoxFuture<'_, Result<bool, AcmeError>> {
         let lease =
-            NodeLease { gateway: &self.gateway, shard: Shard { bucket: self.row, index: 0 }, name: "acme" };
+            NodeLease { gateway: &self.gateway, shard: Shard { bucket: self.row(Document::Certificate), index: 0 }, name: "acme" };
         Box::pin(lease.take().map(|taken| taken.map_err(failed)))
     }
 }

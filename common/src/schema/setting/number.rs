@@ -70,7 +70,7 @@ numbers! {
     REVIEW = 10_050,
     /// The health warnings that the operator has accepted. It is stored under the bucket id zero.
     ACCEPTED_WARNINGS = 10_051,
-    /// The ACME state of gateway pools. It is stored under an ID that follows from the certificate's names.
+    /// The ACME state of gateway pools. It is stored under IDs that follow from the certificate's names.
     ACME_ACCOUNT = 10_060,
     ACME_CERTIFICATE = 10_061,
     ACME_CHALLENGES = 10_062,

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The time for a published challenge to reach every gateway.
-const PROPAGATION_TIME: Duration = Duration::from_secs(4);
+const PROPAGATION_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Document {
@@ -26,7 +26,7 @@ pub struct Stored {
     pub is_exposed: bool,
 }
 
-/// Storage that all gateways with the same CA and names use. Reads must be cheap, because they are polled.
+/// Storage that all gateways with the same CA and names use.
 pub trait SharedStore: Send + Sync {
     fn read(&self, document: Document) -> BoxFuture<'_, Result<Option<Stored>, AcmeError>>;
     fn write(&self, document: Document, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), AcmeError>>;
