@@ -210,7 +210,7 @@ export function otherMachinesCard(view) {
         stateLabel(machineState(machine)),
         announced && h("small", {}, announced.isUp ? `Version ${announced.version}` : lastSeen(announced)),
       ],
-      zone,
+      typeof poolSize === "number" && zone === name ? "Any" : zone,
       typeof poolSize === "number" ? "Gateway pool" : kindOf(machine),
       !removed && removalButton("Remove", `Remove ${name}`, node ?? gateway ?? name, view),
     ];

@@ -23,7 +23,8 @@ pub const NAME: &str = "hayloft-gateway";
 #[derive(Parser, Debug)]
 #[command(version)]
 pub struct Arguments {
-    /// The TOML configuration file; deploy/config/gateway.example.toml documents every key.
+    /// The TOML configuration file; deploy/config/gateway.example.toml documents every key. With a pool's secret in
+    /// `HAYLOFT_JOIN_TOKEN`, no file is needed.
     #[arg(short, long, env = "HAYLOFT_GATEWAY_CONFIG", default_value = "/etc/hayloft/gateway.toml")]
     config: PathBuf,
     /// Validate the configuration, its certificate and keys, then exit: 0 if it is valid. Starts and changes nothing.
@@ -85,7 +86,12 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.check {
         Schedule::load(&bandwidth_file)?;
         runtime.block_on(check_files(&loaded.config))?;
-        println!("{} is valid.", arguments.config.display());
+        let source = if arguments.config.exists() {
+            arguments.config.to_string_lossy()
+        } else {
+            "The configuration".into()
+        };
+        println!("{source} is valid.");
         return Ok(());
     }
     runtime.block_on(async {

@@ -115,6 +115,8 @@ def test_a_secret_that_cannot_work_is_named(pool: Pool, home: Cluster, closed_ad
     assert "incomplete" in pool.spawn(HAYLOFT_JOIN_TOKEN=pool.secret[:-20]).error()
     assert "not a pool's secret" in pool.spawn(HAYLOFT_JOIN_TOKEN=home.ctl("invite", "lyon")["token"]).error()
     assert "another cluster" in pool.spawn(HAYLOFT_STORAGE_PEERS=home.ctl("status")["nodes"][0]["addr"]).error()
+    assert "HAYLOFT_JOIN_TOKEN" in pool.spawn(HAYLOFT_JOIN_TOKEN="").error()
+    assert pool.secret[:40] not in pool.spawn(HAYLOFT_JOIN_TOKEN="", HAYLOFT_JOIN_TOKEN_FILE=pool.secret).error()
     assert "is in use" in pool.cluster.ctl("invite", pool.name, "--gateway", "--pool", *pool.key, check=False).stderr
     waiting = pool.spawn(HAYLOFT_STORAGE_PEERS=closed_address)
     wait_for(lambda: status_of(waiting.ports["admin"], "/health/live") == 200)

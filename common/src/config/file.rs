@@ -40,7 +40,8 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
                 && (!Variables::read(&T::known_keys(), env).is_empty()
                     || env(secret::JOIN_TOKEN).is_some()) =>
         {
-            return parse_with_keys("", env).map_err(fail);
+            return parse_with_keys("", env)
+                .map_err(|problems| ConfigError { path: "environment".into(), problems });
         }
         Err(error) => {
             return Err(fail(vec![Problem { line: None, text: format!("cannot read this file: {error}") }]));

@@ -357,12 +357,15 @@ impl GatewayConfig {
             inline: None,
             file: self.join_token_file.as_deref(),
         };
-        if token.is_set(check.env)
-            && self.roster_file.is_none()
-            && !Source::rpc_secret(inline, file).is_set(check.env)
-        {
+        let is_member = self.roster_file.is_some() || Source::rpc_secret(inline, file).is_set(check.env);
+        if !is_member && token.is_set(check.env) {
             self.resolved_pool_secret = check.secret("join_token", &token).map(Secret::new);
             return;
+        }
+        if !is_member && self.storage_peers.is_empty() {
+            let text = "no secret is set: put a pool's secret into HAYLOFT_JOIN_TOKEN, or run `hayloft init` or `hayloft join`, or set \
+                        `storage_peers` and `rpc_secret_file`";
+            return check.fail("join_token", text.into());
         }
         if self.storage_peers.is_empty() {
             check.fail("storage_peers", "at least one storage node is required, as \"HOST:PORT\"".into());

@@ -60,6 +60,8 @@ pub enum SecretError {
     WorldReadable { path: PathBuf, mode: u32 },
     #[error("secret file {path} is empty", path = path.display())]
     Empty { path: PathBuf },
+    #[error("a token was given in place of a file's name: put it into HAYLOFT_JOIN_TOKEN instead")]
+    TokenAsPath,
     #[error("`{key}` and `{key}_file` are both set: remove one")]
     Both { key: &'static str },
 }
@@ -89,6 +91,11 @@ fn is_container_secret(path: &Path) -> bool {
 
 /// Reads a secret's file, stripping surrounding whitespace and a byte order mark.
 pub fn read_file(path: &Path, allow_world_readable: bool) -> Result<String, SecretError> {
+    if path.to_str().is_some_and(|text| ["hl1-", "hlp1-"].iter().any(|prefix| text.contains(prefix)))
+        && !path.exists()
+    {
+        return Err(SecretError::TokenAsPath);
+    }
     if !allow_world_readable {
         check_mode(path)?;
     }

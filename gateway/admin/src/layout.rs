@@ -143,8 +143,9 @@ impl Admin {
         }
         Err(ApplyError::BadRequest(format!(
             "the layout was not applied, because it gives data to a node that is down: {}. Start it, or drop its staged role with `hayloft \
-             layout remove` or `hayloft layout revert`. `hayloft layout apply --force` applies it anyway, which can stop uploads until the node returns",
-            names.join(", ")
+             layout remove` or `hayloft layout revert`. `hayloft layout apply --version {} --force` applies it anyway, which can stop uploads until the node returns",
+            names.join(", "),
+            next.version
         )))
     }
 

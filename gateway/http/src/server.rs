@@ -458,7 +458,7 @@ async fn serve_request(
             span.record("otel.status_code", "ERROR");
         }
     }
-    response.map(|inner| TrackedBody { inner, report })
+    response.map(|inner| TrackedBody { inner, report, span })
 }
 
 /// The fields that are set here prefix log lines. The empty ones are recorded only for traces.
@@ -522,6 +522,8 @@ impl Drop for Report {
 pub struct TrackedBody {
     inner: ResponseBody,
     report: Report,
+    /// The request's span, so that its trace includes the reads of later blocks.
+    span: tracing::Span,
 }
 
 impl Body for TrackedBody {
@@ -532,7 +534,8 @@ impl Body for TrackedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        let polled = Pin::new(&mut self.inner).poll_frame(cx);
+        let Self { inner, span, .. } = &mut *self;
+        let polled = span.in_scope(|| Pin::new(inner).poll_frame(cx));
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
                 self.report.finished.bytes_sent += frame.data_ref().map_or(0, |d| d.len() as u64);

@@ -44,7 +44,11 @@ fn failed(error: impl std::fmt::Display) -> AcmeError {
 impl ClusterCertificates {
     pub fn new(gateway: Arc<Gateway>, trust: Arc<Trust>, config: &S3ApiConfig) -> Self {
         let names: BTreeSet<&str> = config.acme_names.iter().map(String::as_str).collect();
-        Self { gateway, trust, subject: format!("{} {}", config.acme_directory, Vec::from_iter(names).join(" ")) }
+        Self {
+            gateway,
+            trust,
+            subject: format!("{} {}", config.acme_directory, Vec::from_iter(names).join(" ")),
+        }
     }
 
     /// An ID that no bucket has. Each document has its own row, so that polling the challenges transfers little.
@@ -73,13 +77,20 @@ impl SharedStore for ClusterCertificates {
     fn write(&self, document: Document, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), AcmeError>> {
         Box::pin(async move {
             let record = Record { text: String::from_utf8(bytes).map_err(failed)?, review: self.review() };
-            self.gateway.control.set_record(self.row(document), number(document), &record).await.map_err(failed)
+            self.gateway
+                .control
+                .set_record(self.row(document), number(document), &record)
+                .await
+                .map_err(failed)
         })
     }
 
     fn take_lease(&self) -> BoxFuture<'_, Result<bool, AcmeError>> {
-        let lease =
-            NodeLease { gateway: &self.gateway, shard: Shard { bucket: self.row(Document::Certificate), index: 0 }, name: "acme" };
+        let lease = NodeLease {
+            gateway: &self.gateway,
+            shard: Shard { bucket: self.row(Document::Certificate), index: 0 },
+            name: "acme",
+        };
         Box::pin(lease.take().map(|taken| taken.map_err(failed)))
     }
 }

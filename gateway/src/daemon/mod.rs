@@ -205,6 +205,9 @@ struct Ports {
     is_draining: Arc<AtomicBool>,
     stop: CancellationToken,
     running: TaskTracker,
+    /// The admin port closes last, so that `/health/live` answers while requests finish.
+    admin_stop: CancellationToken,
+    admin_running: TaskTracker,
 }
 
 impl Ports {
@@ -231,8 +234,22 @@ impl Ports {
         let server =
             server.await.with_context(|| format!("cannot listen on {addr} ({api} api_bind_addr)"))?;
         let local = server.local_addr();
-        self.env.spawn("http port", self.running.track_future(server.run(self.stop.clone())));
+        let (stop, running) = if api == "admin" {
+            (&self.admin_stop, &self.admin_running)
+        } else {
+            (&self.stop, &self.running)
+        };
+        self.env.spawn("http port", running.track_future(server.run(stop.clone())));
         Ok(local)
+    }
+
+    /// Returns when the running requests have finished.
+    async fn close(&self) {
+        for (stop, running) in [(&self.stop, &self.running), (&self.admin_stop, &self.admin_running)] {
+            stop.cancel();
+            running.close();
+            running.wait().await;
+        }
     }
 }
 
@@ -276,6 +293,8 @@ pub async fn run(
         is_draining: Arc::default(),
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
+        admin_stop: CancellationToken::new(),
+        admin_running: TaskTracker::new(),
     };
     let announcing = ports.stop.clone().run_until_cancelled_owned(ports.announcer.clone().run());
     env.spawn("announce the gateway", async move { _ = announcing.await });
@@ -319,7 +338,7 @@ pub async fn run(
     tokio::select! {
         biased;
         result = &mut stop => {
-            ports.stop.cancel();
+            ports.close().await;
             return result;
         }
         () = released => {}
@@ -349,9 +368,7 @@ async fn shut_down(core: &Core, ports: &Ports, delivery: Delivery, delay: Durati
     ports.is_draining.store(true, Ordering::Relaxed);
     let drain = async {
         tokio::time::sleep(delay).await;
-        ports.stop.cancel();
-        ports.running.close();
-        ports.running.wait().await;
+        ports.close().await;
         ports.announcer.deregister().await;
     };
     let hand_over = async {

@@ -336,7 +336,11 @@ fn show_roster(info: &RosterInfo) -> String {
         };
         table.row([
             machine.name.clone(),
-            machine.zone.clone(),
+            if machine.pool_size.is_some() && machine.zone == machine.name {
+                "any".to_owned()
+            } else {
+                machine.zone.clone()
+            },
             services,
             machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
             state,

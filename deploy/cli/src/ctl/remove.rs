@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 const INCOMPLETE_REMOVAL_ERROR: &str = "the removal is not complete, because too few storage nodes have confirmed it, and the others may still accept \
-    the machine. Bring them back, then repeat this command";
+    the machine. Bring them back, then repeat this command. If you sent it to the removed gateway, repeat it on another one";
 const REPLACE_SECRETS_ADVICE: &str = "\nIf you do not trust its host, also run `hayloft encryption --wait`, check `hayloft layout show`, and replace \
     its TLS certificate and any admin token or sign-on secret that its configuration shared with other gateways.\n";
 
@@ -75,7 +75,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
     let mut request =
         RemoveMachine { name: key.map_or(request.name, NodeId::to_string), dry_run: false, ..request };
-    let mut recipients = String::new();
+    let (mut recipients, mut is_pool) = (String::new(), false);
     if plan.needs_recovery_key || options.pause_clients {
         let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         let target = machines::find(signer.roster(), &options.name)?;
@@ -84,13 +84,14 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         // Use the gateway's key, not the storage node's: a compromised gateway could remove its node from the roster first, but cannot remove itself.
         if let Some(gateway) = target.machine().and_then(|machine| machine.gateway) {
             request.name = gateway.to_string();
+            is_pool = signer.roster().is_pool(gateway);
         }
         (request.roster, recipients) = (Some(signer.encode()), signer.key_recipients());
     }
     let (json, removed) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
     // A gateway of release 0.3 does not set `is_incomplete`, so also treat a removal that no node confirmed as incomplete.
     let is_incomplete = removed.is_incomplete || removed.delivery.confirmed.is_empty();
-    let text = show_removal(&removed, is_incomplete)
+    let text = show_removal(&removed, is_incomplete, is_pool)
         + &recipients
         + &show_review(&removed)
         + &show_steps(&removed.next_steps);
@@ -201,12 +202,15 @@ fn describe_exposure(removed: &RemovedMachine) -> String {
     text.to_owned()
 }
 
-fn show_removal(removed: &RemovedMachine, is_incomplete: bool) -> String {
+fn show_removal(removed: &RemovedMachine, is_incomplete: bool, is_pool: bool) -> String {
     let name = printable(&removed.name);
     let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
         _ if is_incomplete => format!("The removal of {name} has begun, but is NOT COMPLETE.\n"),
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
+        (false, false) if is_pool => {
+            format!("The pool {name} is removed, and its gateways exit. {}\n", describe_exposure(removed))
+        }
         (false, false) => format!(
             "Machine {name} is removed. {} Any recovery points on it no longer expire: its host can delete them with \
              `hayloft storage release-points`.\n",

@@ -9,10 +9,12 @@ use tokio::process::Command;
 /// The command that runs a daemon from its configuration file, without `HAYLOFT_*` overrides from the environment.
 pub(super) fn daemon(role: Role, config: &Path) -> anyhow::Result<Command> {
     let mut command = supervisor::command(&format!("hayloft-{}", role.as_str()), config)?;
-    // `HAYLOFT_*` variables would override the cluster's own configuration.
+    // `HAYLOFT_*` variables would override the cluster's own configuration. It does not set the shutdown delay.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"HAYLOFT_"))
     {
-        command.env_remove(name);
+        if name != "HAYLOFT_SHUTDOWN_DELAY" {
+            command.env_remove(name);
+        }
     }
     Ok(command)
 }

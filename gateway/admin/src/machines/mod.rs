@@ -255,6 +255,7 @@ impl Admin {
                 let member = known.as_ref().and_then(|known| known.member(key)).or(imported.member(key));
                 let invited = known.as_ref().and_then(|known| known.invitation(key));
                 match (member, invited) {
+                    (Some(member), _) if imported.is_pool(key) => format!("the pool \"{}\"", member.name),
                     (Some(member), _) => format!("the machine \"{}\"", member.name),
                     (None, Some(invited)) => {
                         format!("the invitation for \"{}\"", invited.invitation.grant.name)
@@ -266,6 +267,9 @@ impl Admin {
             Vec::from_iter(names).join(" and ")
         };
         let describe = |statement| match statement {
+            Statement::Add(grant, keys) if keys.iter().any(|key| imported.is_pool(key)) => {
+                Some(format!("add the gateway pool \"{}\"", grant.name))
+            }
             Statement::Add(grant, _) => Some(format!("add the machine \"{}\"", grant.name)),
             Statement::Invite(invitation) => {
                 let gateway = if invitation.grant.gateway { " with a gateway" } else { "" };
@@ -274,7 +278,6 @@ impl Admin {
             Statement::Remove { keys: revoked, .. } => {
                 Some(format!("revoke {}", owners(revoked.into_iter().collect())))
             }
-            Statement::Pool { .. } => Some("create a gateway pool".to_owned()),
             Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
             Statement::NewKey(new) => Some(describe_new_key(keys, new.state)),
             Statement::WrapKey { wrapped_keys, .. } => Some(format!(
@@ -287,7 +290,7 @@ impl Admin {
                 Some("pause clients for a review".to_owned())
             }
             Statement::Review(_) => Some("start a review".to_owned()),
-            Statement::Admit { .. } | Statement::Confirm { .. } => None,
+            Statement::Admit { .. } | Statement::Confirm { .. } | Statement::Pool { .. } => None,
         };
         new.filter_map(|entry| describe(entry.statement()?)).collect()
     }

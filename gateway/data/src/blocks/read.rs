@@ -32,6 +32,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
 /// The limit on attempts to fetch a block while too few nodes respond.
 const FETCH_ATTEMPTS: u32 = 4;
@@ -54,11 +55,12 @@ impl Fetch {
     pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
         let (done, result) = oneshot::channel();
         let (fetcher, requested) = (blocks.clone(), piece.clone());
-        let task = blocks.rows.env.spawn("block fetch", async move {
+        let fetch = async move {
             let fetched = fetcher.fetch(requested, claim).await;
             // The receiver is gone if the client has disconnected.
             let _ = done.send(fetched);
-        });
+        };
+        let task = blocks.rows.env.spawn("block fetch", fetch.in_current_span());
         Self { piece, result, task }
     }
 

@@ -124,7 +124,7 @@ impl Acme {
             match self.state.parse_certificate(&bytes) {
                 Ok(certificate) => self.install(&certificate, self.first_check_at()),
                 Err(error) => {
-                    tracing::warn!(%error, "ignoring the stored certificate; a new one will be ordered")
+                    tracing::warn!(%error, "ignoring the stored certificate; a new one will be ordered");
                 }
             }
             self.loaded = bytes;

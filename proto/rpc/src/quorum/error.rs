@@ -6,7 +6,7 @@ use hayloft_common::id::NodeId;
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError<R = ()> {
     /// No layout has been applied: nothing can be stored yet.
-    #[error("the cluster has no layout yet: assign roles with `hayloft layout assign` and apply them")]
+    #[error("no storage node is reachable, or the cluster has no layout yet: see `hayloft status`")]
     NoLayout,
     /// Too many nodes refused; their replies say why.
     #[error("rejected by {} of the nodes contacted", replies.len())]

@@ -71,7 +71,8 @@ impl FromStr for PoolSecret {
     type Err = TextError;
 
     fn from_str(text: &str) -> Result<Self, TextError> {
-        let all = text::digits(text);
+        // Docker's `--env-file` keeps quotes, and people save the variable's name with its value.
+        let all = text::digits(&text.replace("HAYLOFT_JOIN_TOKEN=", "").replace(['"', '\''], ""));
         let digits = all.strip_prefix(&text::digits(POOL_PREFIX)).ok_or(TextError::NotPoolSecret)?;
         let parse = |bytes: Vec<u8>| {
             let (seed, roster, addresses): (ByteArray<32>, ByteBuf, _) =
@@ -105,7 +106,8 @@ mod tests {
     #[test]
     fn a_node_can_hide_neither_encryption_nor_signatures_from_a_pool() {
         let (roster, secret) = encrypted_cluster();
-        let secret: PoolSecret = format!("\u{feff}{}\r\n", secret.to_text()).parse().unwrap();
+        let secret: PoolSecret =
+            format!("\u{feff}HAYLOFT_JOIN_TOKEN='{}'\r\n", secret.to_text()).parse().unwrap();
         let (known, key) = (secret.saved_roster().roster, secret.identity().unwrap().signing_key());
         assert!(known.requires_signatures() && known.key_state() == roster.key_state());
         assert!(known.ring_for(&key).is_none() && secret.zone().is_none());

@@ -5,7 +5,7 @@
 //! merged items, and excluded rows cost little bandwidth.
 
 use super::all_nodes::is_before;
-use super::read::{Writers, Reader, decode, merge_rows};
+use super::read::{Reader, Writers, decode, merge_rows};
 use super::row_hash;
 use super::types::{K2vError, MAX_PAGE_BYTES, RangePage, RangeQuery};
 use crate::cluster::Cluster;

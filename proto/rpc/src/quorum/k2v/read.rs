@@ -137,8 +137,10 @@ impl Reader {
             let mut differing = Vec::new();
             for index in 0..row_count.min(rest.len()) {
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
-                let (merged, replicas_agree) =
-                    merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])), replies.is_stable && writers == Writers::Needed)?;
+                let (merged, replicas_agree) = merge_rows(
+                    rows.iter().map(|row| row.as_ref().map(|r| &r[..])),
+                    replies.is_stable && writers == Writers::Needed,
+                )?;
                 if let Some(row) =
                     merged.as_ref().filter(|_| !replicas_agree || (self.monotonic && !replies.is_stable))
                 {
