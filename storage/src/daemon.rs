@@ -160,13 +160,7 @@ pub async fn start_wrapped(
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
     let (layout, staged) = layout_store.stored_layout().await;
 
-    if has_outdated_disk {
-        blocks.record_file_loss();
-        if layout.read_layout().parameters.replication_factor > 1 {
-            write_ahead::check_rolled_back_disks(&*engine, &blocks)?;
-        }
-    }
-    let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
+    let mut recovery = read_redo_records(&*engine, &blocks, &layout, has_outdated_disk)?;
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
     let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
@@ -272,7 +266,22 @@ async fn open_disks(parts: &Parts, identity: meta::Identity) -> anyhow::Result<(
     }
     let has_outdated_disk = recovery::has_outdated_disk(&**engine, disks, &identity)?;
     let store = data_disks::open(engine, disks.clone(), identity, parts.blocks.clone(), &parts.env).await?;
+    if has_outdated_disk {
+        store.record_file_loss();
+    }
     Ok((store, has_outdated_disk))
+}
+
+fn read_redo_records(
+    engine: &dyn Engine,
+    blocks: &blocks::BlockStore,
+    layout: &ActiveLayout,
+    has_outdated_disk: bool,
+) -> Result<write_ahead::Recovery, meta::MetaError> {
+    if has_outdated_disk && layout.read_layout().parameters.replication_factor > 1 {
+        write_ahead::check_rolled_back_disks(engine, blocks)?;
+    }
+    write_ahead::recover(engine, blocks, layout)
 }
 
 fn empty_layout(replication_factor: usize) -> ActiveLayout {

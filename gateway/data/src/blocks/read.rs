@@ -84,7 +84,7 @@ impl Blocks {
         if stored.is_small() {
             match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
                 Ok(slice) => return Ok((requested.decrypt(slice)?, claim)),
-                // Older nodes do not support slices.
+                // Older nodes do not support slices, and the fragment that has this one may be out of reach.
                 Err(error) => {
                     tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
                 }

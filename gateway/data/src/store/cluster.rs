@@ -463,18 +463,12 @@ impl Store for ClusterStore {
 
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
         let (hash, len) = (block.hash, block.stored_len());
-        let verify = |(): &(), found: Bytes| {
+        let verify = |found: Bytes| {
             slice::verify(&found, &hash, len, &range)
                 .map_err(|e| RpcError::remote(RemoteCode::Corrupt, e.to_string()))
         };
         let request = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
-        let found = fetch::any(
-            &self.cluster,
-            placement_hash_of_block(&hash),
-            request,
-            slice::max_size(&range),
-            verify,
-        );
+        let found = fetch::slice(&self.cluster, request, slice::max_size(&range), verify);
         let found = found.await.map_err(to_store_error)?;
         self.report(hash, found.bad);
         Ok(found.value.into())

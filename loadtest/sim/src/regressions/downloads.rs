@@ -1,9 +1,10 @@
-//! Regression test for a download that continues after its object was overwritten.
+//! Regression tests for downloads.
 
 use super::{MINUTE, SECOND, scenario_with};
 use crate::clients::BUCKET;
 use crate::inspect;
 use crate::knobs::Knobs;
+use crate::options::Redundancy;
 use futures::TryStreamExt as _;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
 use tokio::time::sleep;
@@ -34,4 +35,26 @@ fn a_download_of_an_overwritten_object_can_finish_within_the_grace_whatever_its_
             assert!(view.nodes.iter().all(|node| node.copies.is_empty() && node.manifests.is_empty()));
         });
     }
+}
+
+#[test]
+fn a_small_range_of_a_coded_block_does_not_wait_for_a_silent_node() {
+    let change =
+        |knobs: &mut Knobs| (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, SECOND);
+    scenario_with(change, |ctx| async move {
+        let world = &ctx.world;
+        assert!(ctx.put("t", 0, "key", world.knobs.domain.block_size as u64, 0).await);
+        for host in world.storage_hosts() {
+            sleep(MINUTE).await;
+            world.crash(host, false, 0);
+            // Before and after the gateway notices the loss.
+            for _ in 0..2 {
+                let began = world.log.now();
+                ctx.get("t", 0, "key", Some(0.9)).await.unwrap();
+                assert!(world.log.now() < began + 5 * SECOND, "without node {host}");
+                sleep(15 * SECOND).await;
+            }
+            world.start(host);
+        }
+    });
 }

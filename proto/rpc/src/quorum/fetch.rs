@@ -9,7 +9,7 @@
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
 use crate::message::Message;
-use crate::message::block::GetBlock;
+use crate::message::block::{GetBlock, GetSlice};
 use crate::quorum::calls::{self, Call};
 use crate::quorum::distance::{self, Cost, LAG_CHECK_INTERVAL, is_lagging, stall_timeout};
 use crate::quorum::driver::{Driver, has_reconnected};
@@ -63,10 +63,32 @@ pub async fn any<M: Message, T>(
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
-    gather(cluster, (placement_hash, &[]), message, max_body.into(), |reply, body| {
+    gather(cluster, (placement_hash, &[]), message, max_body.into(), OnStall::Wait, |reply, body| {
         check(reply, body).map(Some)
     })
     .await
+}
+
+/// As [`any`], for a slice of a block. Only one node may have the slice of a coded block. If that node is slow or down, this fails quickly, so
+/// that the caller can rebuild the whole block instead.
+pub async fn slice<T>(
+    cluster: &Arc<Cluster>,
+    request: GetSlice,
+    max_body: usize,
+    check: impl Fn(Bytes) -> Result<T, RpcError>,
+) -> Result<ValidReply<T>, QuorumError> {
+    let placement_hash = placement_hash_of_block(&request.block);
+    gather(cluster, (placement_hash, &[]), request, max_body.into(), OnStall::Fail, |(), body| {
+        check(body).map(Some)
+    })
+    .await
+}
+
+/// What a read does when some replicas have refused it, and the others are overdue or down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnStall {
+    Wait,
+    Fail,
 }
 
 /// Fetches a block from the other replicas. `open` checks its envelope. `local_fragment` is a fragment that the
@@ -104,8 +126,15 @@ pub async fn block_with_fallback<T, E: Display>(
         }
         Ok(None)
     };
-    gather(cluster, (placement_hash_of_block(&block), fallback), GetBlock { block }, length.into(), check)
-        .await
+    gather(
+        cluster,
+        (placement_hash_of_block(&block), fallback),
+        GetBlock { block },
+        length.into(),
+        OnStall::Wait,
+        check,
+    )
+    .await
 }
 
 fn corrupt(error: impl Display) -> RpcError {
@@ -118,6 +147,7 @@ async fn gather<M: Message, T>(
     (placement_hash, fallback): (Hash, &[NodeId]),
     message: M,
     length: Length,
+    on_stall: OnStall,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
     let (message, began, mut received) = (Arc::new(message), Instant::now(), 0);
@@ -127,8 +157,9 @@ async fn gather<M: Message, T>(
         check(reply, body)
     };
     let found = loop {
-        match call_replicas(cluster, (placement_hash, fallback), &message, length, &mut check).await {
-            Err(error) if has_reconnected(cluster, &error, began).await => {}
+        match call_replicas(cluster, (placement_hash, fallback), &message, length, on_stall, &mut check).await
+        {
+            Err(error) if on_stall == OnStall::Wait && has_reconnected(cluster, &error, began).await => {}
             found => break found?,
         }
     };
@@ -143,6 +174,7 @@ async fn call_replicas<M: Message, T>(
     (placement_hash, fallback): (Hash, &[NodeId]),
     message: &Arc<M>,
     length: Length,
+    on_stall: OnStall,
     check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
 ) -> Result<ValidReply<T>, QuorumError> {
     let mut driver = Driver::for_read(cluster);
@@ -153,6 +185,7 @@ async fn call_replicas<M: Message, T>(
         untried.splice(..0, fallback.iter().copied());
         untried.retain(|node| *node != cluster.pool().local_id());
         let (mut pending_calls, mut bad, mut needs_another) = (Vec::<PendingCall>::new(), Vec::new(), true);
+        let mut may_fail = false;
         while !attempt.is_obsolete() {
             if (std::mem::take(&mut needs_another) || pending_calls.is_empty())
                 && let Some(node) =
@@ -166,12 +199,21 @@ async fn call_replicas<M: Message, T>(
             if pending_calls.is_empty() {
                 break;
             }
-            let overdue = until_overdue(cluster, &pending_calls, &untried, length.expected);
+            let overdue = async {
+                if untried.is_empty() && !may_fail {
+                    std::future::pending::<()>().await;
+                }
+                until_overdue(cluster, &pending_calls, &untried, length.expected).await;
+            };
             let Some((node, result)) = attempt.next_before(overdue).await else {
                 attempt.pending().for_each(|node| cluster.suspect(node));
+                if untried.is_empty() {
+                    break;
+                }
                 needs_another = true;
                 continue;
             };
+            may_fail |= on_stall == OnStall::Fail && matches!(result, Err(RpcError::Remote { .. }));
             pending_calls.retain(|request| request.node != node);
             match result.map(|(reply, body)| check(&reply, body)) {
                 Ok(Ok(Some(value))) => return Ok(ValidReply { value, bad }),
@@ -188,6 +230,9 @@ async fn call_replicas<M: Message, T>(
                 }
                 Err(error) => bad.extend(needs_repair(&layout, &placement_hash, node, error).then_some(node)),
             }
+        }
+        if may_fail && !attempt.is_obsolete() {
+            return Err(attempt.no_quorum(1));
         }
         driver.retry(attempt, 1).await?;
     }
@@ -251,9 +296,6 @@ impl PendingCall {
 
 /// Completes when each call is overdue, or lags far behind one of `others`. A lagging site is then asked last for a while.
 async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others: &[NodeId], bytes: usize) {
-    if others.is_empty() {
-        return std::future::pending().await;
-    }
     let is_lagging = |request: &&PendingCall| request.is_lagging(cluster, others, bytes);
     let not_lagging = || pending_calls.iter().filter(|request| !is_lagging(request));
     while let Some(at) = not_lagging().map(|request| request.overdue_at(cluster, bytes)).max()
