@@ -1,5 +1,6 @@
 """Stateless gateways: pools, readiness and draining, alone and behind HAProxy and nginx."""
 
+import collections
 import contextlib
 import json
 import os
@@ -16,6 +17,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import Cluster, wait_for
 from console_http import admin, fetch, sign_in
+from links import Links
 from pools import Pool, client_at, load_balancer, status_of
 from ports import free_port
 
@@ -87,8 +89,8 @@ def test_any_gateway_continues_what_another_began(cluster: Cluster, pool: Pool, 
     assert urllib.request.urlopen(page).read() == b"page"
     for cookie in (session.cookie, sign_in(cluster, token=token)):
         for url in (second.admin_url, cluster.info["admin"]["url"]):
-            assert fetch(f"{url}/session", cookie).status == 200
-    assert fetch(f"{second.admin_url}/session", session.cookie.partition(".")[0] + "..").status == 401
+            assert fetch(f"{url}/session", cookie).json()["signedIn"]
+    assert not fetch(f"{second.admin_url}/session", session.cookie.partition(".")[0] + "..").json()["signedIn"]
     with ThreadPoolExecutor() as threads:
         query = {"causality_token": seen}
         poll = threads.submit(second.k2v().item, "GET", "any", "item", accept="application/octet-stream", query=query)
@@ -200,3 +202,27 @@ def test_a_gateway_follows_nodes_that_move_and_stays_ready_without_a_quorum(own_
         cluster.kill(moving[0])
         wait_for(lambda: status_of(gateway.ports["admin"], "/health") == 503)
         assert status_of(gateway.ports["s3"], "/health/ready") == 200
+
+
+def test_a_gateway_without_a_zone_reads_from_the_nearest_node(own_cluster: Cluster) -> None:
+    chunks: collections.Counter[str] = collections.Counter()
+    far: set[str] = set()
+
+    class DistantLinks(Links):
+        def wait(self, a: str, b: str) -> None:
+            chunks[a] += 1
+            time.sleep(0.1 if a in far else 0)
+
+    own_cluster.options |= {"fronts": True, "gateways": 1}
+    DistantLinks(own_cluster.dir / "data")
+    name, body = {"Bucket": own_cluster.start().s3["bucket"], "Key": "near"}, os.urandom(1 << 20)
+    own_cluster.client().put_object(**name, Body=body)
+    *others, near = (node["name"] for node in own_cluster.processes("storage"))
+    with Pool(own_cluster) as pool:
+        far.update(others)
+        s3 = pool.start().s3()
+        time.sleep(3)  # For all connections to open.
+        chunks.clear()
+        for _ in range(20):
+            assert s3.get_object(**name)["Body"].read() == body
+        assert chunks[near] > 10 * len(body) // 65536, chunks
