@@ -362,6 +362,7 @@ impl GatewayConfig {
             self.resolved_pool_secret = check.secret("join_token", &token).map(Secret::new);
             return;
         }
+        check.optional_path("join_token_file", token.file);
         if !is_member && self.storage_peers.is_empty() {
             let text = "no secret is set: put a pool's secret into HAYLOFT_JOIN_TOKEN, or run `hayloft init` or `hayloft join`, or set \
                         `storage_peers` and `rpc_secret_file`";

@@ -34,7 +34,7 @@ pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "../../../../deploy/docs/":
     "README.md" "access-control.md" "admin-api.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
     "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "encryption.md" "erasure-coding.md"
-    "extract.md" "getting-started.md" "hardware.md" "hosting.md" "households.md" "installation.md"
+    "extract.md" "gateways.md" "getting-started.md" "hardware.md" "hosting.md" "households.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
     "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "recovery-points.md" "replication.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"

@@ -6,7 +6,9 @@ use hayloft_common::id::NodeId;
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError<R = ()> {
     /// No layout has been applied: nothing can be stored yet.
-    #[error("no storage node is reachable, or the cluster has no layout yet: see `hayloft status`")]
+    #[error(
+        "no storage node is reachable, or the cluster has no layout yet (`hayloft layout init` makes one)"
+    )]
     NoLayout,
     /// Too many nodes refused; their replies say why.
     #[error("rejected by {} of the nodes contacted", replies.len())]
