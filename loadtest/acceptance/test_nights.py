@@ -129,6 +129,7 @@ def test_what_the_last_of_three_sites_has_is_all_there_is(own_cluster: Cluster) 
 
 def test_a_drill_measures_and_leaves_all_as_it_was(own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
     cluster = own_cluster.start()
+    wait_for(lambda: cluster.ctl("health")["says"].startswith("healthy"))
     victim, page = cluster.processes("storage")[0]["name"], tmp_path / "drill.md"
     found = cluster.ctl("drill", "node", victim, "--for", "5s", "--page", str(page), "--yes")
     assert found["away"]["requests"] > 0 and found["away"]["failed"] == 0, found

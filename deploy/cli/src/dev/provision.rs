@@ -10,14 +10,15 @@ use anyhow::Context as _;
 use hayloft_common::config::Secret;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ApplyClusterLayout, BucketPermissions, ClusterLayout, Endpoint, KeyInfo, KeyPermissions, KeySettings,
-    LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
+    ApplyClusterLayout, BucketPermissions, ClusterHealth, ClusterLayout, Endpoint, HealthStatus, KeyInfo,
+    KeyPermissions, KeySettings, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
 };
 use std::path::Path;
 use std::time::Duration;
 
 /// The timeout of each step, per ten daemons. It scales with their number because they share one machine's cores.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEY_NAME: &str = "dev";
 
@@ -90,6 +91,17 @@ pub(super) async fn make_ready(
             .await?;
         state.bucket_made = true;
         state.save(dir)?;
+    }
+    if version == 0 {
+        // New nodes count as copies only after they have compared their rows. A lasting problem, such as a full disk, must not fail the start.
+        let is_healthy = async || {
+            let (_, health) = client.get_as::<ClusterHealth>(Endpoint::GetClusterHealth, &[]).await?;
+            anyhow::ensure!(health.status == HealthStatus::Healthy, "{}", health.problems.join(" "));
+            Ok(())
+        };
+        if let Err(Some(problems)) = poll(HEALTH_TIMEOUT, POLL_INTERVAL, is_healthy).await {
+            eprintln!("Warning: the cluster is not healthy: {problems}");
+        }
     }
     Ok(())
 }
