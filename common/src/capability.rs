@@ -79,6 +79,7 @@ capabilities! {
         "targets with server-side encryption, a storage class or the Gotify format";
     DiskCoding since Release(0, 4), AllMembers, "erasure coding across the disks of one machine";
     Signatures since Release(0, 4), AllMembers, "signed layouts (`hayloft require-signatures`)";
+    SecretReplacement since Release(0, 5), StorageNodes, "a new secret for an existing access key";
 }
 
 /// One use of a capability.

@@ -1,9 +1,37 @@
-//! File helpers: range reads, atomic replacement and permissions.
+//! File helpers: range reads, atomic replacement, permissions and foreign names.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+
+/// Whether a file system, a NAS or a desktop creates entries of this name by itself, such as `@eaDir`, `#recycle` or `.nfs0001`.
+/// They may appear in any directory, and hold no data of an object store.
+pub fn is_foreign(name: impl AsRef<OsStr>) -> bool {
+    const NAMES: [&str; 9] = [
+        "lost+found",
+        "System Volume Information",
+        "Recycler",
+        "Thumbs.db",
+        "ehthumbs.db",
+        "desktop.ini",
+        "Network Trash Folder",
+        "Temporary Items",
+        "Icon\r",
+    ];
+    let name = name.as_ref().to_string_lossy();
+    name.starts_with(['.', '@', '#', '$']) && name != ".minio.sys"
+        || name.contains("@Syno")
+        || NAMES.iter().any(|known| known.eq_ignore_ascii_case(&name))
+}
+
+/// The entries of a directory that are not [foreign](is_foreign).
+pub fn list_own(dir: &Path) -> io::Result<Vec<std::fs::DirEntry>> {
+    std::fs::read_dir(dir)?
+        .filter(|entry| !entry.as_ref().is_ok_and(|entry| is_foreign(entry.file_name())))
+        .collect()
+}
 
 /// Reads `len` bytes at `offset`, or fewer at the end of the file. The buffer is not zeroed first, which saves a sixth of the work for large blocks.
 pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
@@ -53,7 +81,7 @@ pub fn set_private_umask() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }
 
-/// Removes the permissions of other users from a directory (`chmod o-rwx`).
+/// Removes the permissions of other users from a file or directory (`chmod o-rwx`).
 pub fn remove_world_access(dir: &Path) -> io::Result<()> {
     const OTHERS: u32 = 0o007;
     let mode = std::fs::metadata(dir)?.permissions().mode();
@@ -61,4 +89,12 @@ pub fn remove_world_access(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode & 0o7777 & !OTHERS))
+}
+
+/// Says how to give a directory to the user of this process.
+pub fn chown_advice(dir: &Path) -> String {
+    let (user, dir) = (rustix::process::geteuid().as_raw(), crate::text::shell_word(dir));
+    format!(
+        "Make this user its owner: run `chown -R {user} {dir}` as root; for a container, do that on the host, with the host's path"
+    )
 }

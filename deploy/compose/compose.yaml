@@ -5,20 +5,21 @@ services:
     build:
       context: ../..
       dockerfile: deploy/compose/Containerfile
+    # The machine's name in a new cluster, unless HAYLOFT_NAME is set.
+    hostname: home
     restart: unless-stopped
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     # Running requests finish, and then the node closes its metadata engine.
     stop_grace_period: 90s
-    ulimits:
-      nofile: 65536
     ports:
       - "3900:3900" # S3
       - "3901:3901" # other members
       - "127.0.0.1:3909:3909" # the console
     environment:
-      HAYLOFT_NAME: ${HAYLOFT_NAME:-home}
+      HAYLOFT_NAME: ${HAYLOFT_NAME:-}
+      HAYLOFT_SHUTDOWN_GRACE: 30s
       HAYLOFT_ACCESS_KEY: ${HAYLOFT_ACCESS_KEY:-}
       HAYLOFT_SECRET_KEY: ${HAYLOFT_SECRET_KEY:-}
       HAYLOFT_BUCKETS: ${HAYLOFT_BUCKETS:-}

@@ -4,7 +4,7 @@
 # A job that was started with a shared secret continues with shared-secret.nomad.hcl.
 variable "image" {
   type    = string
-  default = "hayloft:0.4.0"
+  default = "hayloft:0.5.0"
 }
 
 # The IP addresses of the machines, as Nomad knows them. The first creates the cluster.
@@ -42,7 +42,7 @@ job "hayloft" {
 
     task "server" {
       driver       = "docker"
-      kill_timeout = "90s"
+      kill_timeout = "30s" # Nomad's default maximum
 
       config {
         image           = var.image
@@ -66,6 +66,7 @@ job "hayloft" {
         HAYLOFT_PUBLIC_ADDRESS      = "${attr.unique.network.ip-address}"
         HAYLOFT_MEMBERS             = join(",", var.members)
         HAYLOFT_ADMIN_API_BIND_ADDR = "[::]:3903"
+        HAYLOFT_SHUTDOWN_GRACE      = "20s"
       }
 
       template {

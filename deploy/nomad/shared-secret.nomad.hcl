@@ -5,7 +5,7 @@
 # The image runs as user 10001, so the volume's directory must belong to it on each machine: chown 10001:10001 DIRECTORY
 variable "image" {
   type    = string
-  default = "hayloft:0.4.0"
+  default = "hayloft:0.5.0"
 }
 
 # host:port of the storage nodes.
@@ -38,7 +38,7 @@ job "hayloft" {
 
     task "storage" {
       driver       = "docker"
-      kill_timeout = "60s"
+      kill_timeout = "30s" # Nomad's default maximum
 
       config {
         image        = var.image
@@ -89,7 +89,7 @@ job "hayloft" {
 
     task "gateway" {
       driver       = "docker"
-      kill_timeout = "90s"
+      kill_timeout = "30s" # Nomad's default maximum
 
       config {
         image        = var.image
@@ -107,6 +107,7 @@ job "hayloft" {
       env {
         HAYLOFT_STORAGE_PEERS       = join(",", var.nodes)
         HAYLOFT_ADMIN_API_BIND_ADDR = "[::]:3903"
+        HAYLOFT_SHUTDOWN_GRACE      = "20s"
       }
 
       template {

@@ -4,14 +4,20 @@ Run by `deploy/scripts/test.sh packages`, as root.
 """
 
 import hashlib
+import http.client
 import json
 import os
 import pathlib
+import re
+import shlex
+import shutil
 import socket
 import subprocess
+import tarfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -20,8 +26,8 @@ from conftest import s3_client
 DIST = pathlib.Path(__file__).resolve().parents[2] / "target/dist"
 NETWORK = f"hayloft-test-{os.getpid()}"
 HARDENED = ["--read-only", "--read-only-tmpfs=false", "--cap-drop=ALL", "--security-opt=no-new-privileges"]
-# A nested engine may not raise these.
-LIMITS = ["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"]
+# Docker's 1,024 open files, here also as the hard limit, and the memory of a small NAS.
+LIMITS = ["--ulimit=nofile=1024:1024", "--memory=512m", "--ulimit=nproc=4096:4096"]
 USER, PASSWORD = "laptop", "Winter2026!"
 KEY = {"HAYLOFT_ACCESS_KEY": USER, "HAYLOFT_SECRET_KEY": PASSWORD, "HAYLOFT_BUCKETS": "photos"}
 
@@ -64,13 +70,13 @@ class Container:
         return podman("inspect", f"--format={template}", self.name).strip()
 
     def stop(self) -> None:
-        podman("stop", "--time=90", self.name)
+        podman("stop", "--time=10", self.name)
         assert self.inspect("{{.State.ExitCode}}") == "0", podman("logs", self.name)
 
 
 @pytest.fixture
 def image() -> Iterator[str]:
-    (archive,) = DIST.glob("*.oci.tar")
+    (archive,) = DIST.glob("*.image.tar")
     podman("network", "create", "--disable-dns", NETWORK)
     yield podman("load", "--quiet", f"--input={archive}").split()[-1]
     for name in podman("ps", "--all", "--format={{.Names}}", f"--filter=name={NETWORK}").split():
@@ -84,6 +90,8 @@ def test_every_file_of_the_release_has_its_checksum() -> None:
     sums = dict(reversed(line.split()) for line in (DIST / "SHA256SUMS").read_text().splitlines())
     assert sums == {f.name: hashlib.sha256(f.read_bytes()).hexdigest() for f in DIST.iterdir() if f.name != "SHA256SUMS"}
     assert sorted(name.rsplit(".", 1)[1] for name in sums) == ["deb", "gz", "tar"]
+    with tarfile.open(next(DIST.glob("*.image.tar"))) as archive:
+        assert "manifest.json" in archive.getnames(), "`docker load` needs it"
 
 
 @pytest.mark.parametrize("user", ["10001", "4242:4242", "0"])
@@ -127,3 +135,47 @@ def test_three_containers_join_and_one_reads_its_copy_offline(image: str) -> Non
         other.stop()
     read = paris.s3.get_object(Bucket="photos", Key="hay")
     assert read["Body"].read() == data and "x-hayloft-stale" in read["ResponseMetadata"]["HTTPHeaders"]
+
+
+def redundant(image: str) -> Container:
+    options = ["--redundant", "--capacity=60G", *(f"--data=/data/disk{n}" for n in range(3))]
+    return Container(image, "nas", "server", "/data", *options, **KEY | {"HAYLOFT_BUCKETS": "photos:public"}).ready()
+
+
+def test_printed_commands_work_in_a_running_and_in_a_temporary_container(image: str) -> None:
+    server = redundant(image)
+    server.s3.put_object(Bucket="photos", Key="hay", Body=os.urandom(2_000_000))
+    server.stop()
+    temporary = ["run", "--rm", "--network=none", *HARDENED, *LIMITS, f"--volumes-from={server.name}", image]
+    assert "is valid" in podman(*temporary, "hayloft", "storage", "--check")
+    assert "Restart the server" in podman(*temporary, "hayloft", "add-peer", "127.0.0.1:3901")
+    shutil.rmtree(podman("volume", "inspect", "--format={{.Mountpoint}}", server.name).strip() + "/disk1")
+    podman("start", server.name)
+    (command,) = re.findall("`hayloft (storage accept-disk .*?)`", " ".join(server.ready().run("status").split()))
+    server.run(*shlex.split(command))
+    server.stop()
+    podman("start", server.name)
+    eventually(lambda: server.run("health", "--strict"))
+
+
+def test_a_redundant_machine_stores_200_000_objects_and_stops_in_time(image: str) -> None:
+    server = redundant(image)
+    address = server.url.removeprefix("http://")
+
+    def request(method: str, numbers: range) -> None:
+        connection = http.client.HTTPConnection(address, timeout=120)
+        for number in numbers:
+            body = hashlib.shake_128(b"%d" % number).digest(1000 + number % 15_000)
+            connection.request(method, f"/photos/{number}", body if method == "PUT" else None)
+            response = connection.getresponse()
+            assert (response.status, response.read()) == (200, b"" if method == "PUT" else body)
+
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(lambda first: request("PUT", range(first, 200_000, 32)), range(32)))
+    stalled = http.client.HTTPConnection(address)
+    stalled.request("PUT", "/photos/stalled", b"x", {"Content-Length": "99"})
+    server.stop()
+    podman("start", server.name)
+    server.ready()
+    request("GET", range(0, 200_000, 97))
+    assert not re.search("open files|Starting it again", podman("logs", server.name))

@@ -49,6 +49,10 @@ echo 'hayloft:x:10001:' >"$image/etc/group"
 echo 'hosts: files dns' >"$image/etc/nsswitch.conf"
 # Authorities for what the program dials by TLS.
 cp -L /etc/ssl/certs/ca-certificates.crt "$image/etc/ssl/certs/"
+# For TZ, which bandwidth schedules follow.
+if [ -d /usr/share/zoneinfo ]; then
+    tar --create --directory / --exclude right --exclude posix usr/share/zoneinfo | tar --extract --directory "$image"
+fi
 if [ "$(id -u)" = 0 ]; then
     chown 10001:10001 "$image/var/lib/hayloft"
 fi

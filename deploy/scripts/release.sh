@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of a release into target/dist: an archive, a Debian package and an OCI image for each architecture, and SHA256SUMS.
+# Builds the files of a release into target/dist: an archive, a Debian package and an image for each architecture, and SHA256SUMS.
 #
 #   deploy/scripts/release.sh           amd64 and arm64, on an amd64 machine
 #   deploy/scripts/release.sh amd64     one of them
@@ -64,7 +64,7 @@ for architecture in "${architectures[@]}"; do
     deploy/scripts/image.sh "$program" "$files/stage/image"
     podman build --quiet --pull=never --platform "linux/$architecture" --build-context "build=$files/stage" \
         --file deploy/compose/Containerfile --tag "hayloft:$version-$architecture" "$files/stage" >/dev/null
-    podman save --quiet --format oci-archive --output "$out/$name.oci.tar" "hayloft:$version-$architecture"
+    podman save --quiet --format docker-archive --output "$out/$name.image.tar" "hayloft:$version-$architecture"
 done
 
 (cd $out && sha256sum -- * >"$work/SHA256SUMS")

@@ -101,14 +101,14 @@ function commandCard({ state, prerequisites }) {
       text: "A rotation re-encrypts the metadata and rewrites no blocks. Removing a gateway rotates the keys too.",
       actions: manualLink("encryption#rotate-the-keys"),
     };
-    const command = recoveryKeyCommand("A rotation", "sudo hayloft rotate --yes");
+    const command = recoveryKeyCommand("A rotation", "hayloft rotate --yes");
     return card("Rotate the keys", parts, h("div", { class: "stack" }, command));
   }
   const parts = {
     text: "The cluster keeps running. This cannot be undone, and equal data is then stored separately.",
     actions: manualLink("encryption#encrypt-an-existing-cluster"),
   };
-  const command = recoveryKeyCommand(prerequisites.length ? "The last step" : "This", "sudo hayloft encrypt --yes");
+  const command = recoveryKeyCommand(prerequisites.length ? "The last step" : "This", "hayloft encrypt --yes");
   return card("Encrypt the cluster", parts, h("div", { class: "stack" }, prerequisites.flatMap(stepContent), command));
 }
 

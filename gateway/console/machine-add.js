@@ -62,7 +62,7 @@ function exposure({ gateway, bridgeOnly, encryption = "off" }) {
 function instructions(invitation) {
   const { name, zone, token, gateway, bridgeOnly, witness, expires, replaces, warnings } = invitation;
   const install = manualLink("installation#install-the-program", "Install Hayloft");
-  const invite = `sudo hayloft invite ${shellWord(name)}${zone === name ? "" : ` --zone=${shellWord(zone)}`} --gateway`;
+  const invite = `hayloft invite ${shellWord(name)}${zone === name ? "" : ` --zone=${shellWord(zone)}`} --gateway`;
   const commands = gateway
     ? [
         ...recoveryKeyCommand("Inviting a gateway", invite),

@@ -50,7 +50,7 @@ export function nextSteps(session, { nextSteps: steps = [] }) {
  */
 export function recoveryKeyCommand(change, command) {
   return [
-    h("p", {}, `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine:`),
+    h("p", {}, `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine, as root or in its container:`),
     copyable(command, "the command"),
   ];
 }
@@ -94,7 +94,7 @@ async function confirmRemoval(key, changed) {
   const { name, isInvitation, needsRecoveryKey, risks, warning } = plan;
   const title = isInvitation ? `Cancel the invitation for ${name}` : `Remove ${name}`;
   if (needsRecoveryKey) {
-    const command = recoveryKeyCommand("This change", `sudo hayloft remove ${shellWord(name)}`);
+    const command = recoveryKeyCommand("This change", `hayloft remove ${shellWord(name)}`);
     show(title, riskNotice(risks), warning && notice("warn", warning), command);
     return;
   }

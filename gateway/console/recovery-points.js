@@ -53,7 +53,7 @@ export function recoveryPointsCard({ nodes: all = [], partitions }, known) {
         "div",
         { class: "stack" },
         h("p", {}, "To turn them on:"),
-        copyable("sudo hayloft recovery-points enable", "the command"),
+        copyable("hayloft recovery-points enable", "the command"),
       ),
   );
 }

@@ -7,7 +7,7 @@ use clap::Parser;
 use hayloft_common::config::GatewayConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
 use hayloft_common::env::{Env, stop_signal};
-use hayloft_common::{file, telemetry};
+use hayloft_common::{process, telemetry};
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::cluster_of;
@@ -38,17 +38,6 @@ pub struct Arguments {
     clock_offset_ms: i64,
 }
 
-/// Raises the soft limit on open files to the hard one. Each connection needs a descriptor, and the usual soft limit of 1,024 only
-/// protects programs that use `select`.
-fn raise_open_file_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        eprintln!("{NAME}: cannot raise the open file limit from {:?}: {error}", limit.current);
-    }
-}
-
 /// Loads the files that the configuration names, as startup does.
 async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     if let (Some(certificate), Some(key)) = (config.s3_api.tls_cert.clone(), config.s3_api.tls_key.clone()) {
@@ -59,7 +48,7 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     }
     Acme::open(&Env::real(), &config.s3_api).await?;
     match &config.identity_file {
-        Some(path) if path.exists() => drop(Identity::load(path)?),
+        Some(path) if path.exists() => drop(Identity::read(path, config.allow_world_readable_secrets)?),
         Some(path) => {
             let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
             if let Err(error) = rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) {
@@ -78,14 +67,15 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
 
 /// Runs the daemon, or only checks its configuration.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    file::set_private_umask();
+    process::run_daemon(run_selected(arguments))?
+}
+
+async fn run_selected(arguments: &Arguments) -> anyhow::Result<()> {
     let loaded = GatewayConfig::open(&arguments.config)?;
-    raise_open_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let bandwidth_file = bandwidth::path(loaded.config.bandwidth_file.as_deref(), &arguments.config);
     if arguments.check {
         Schedule::load(&bandwidth_file)?;
-        runtime.block_on(check_files(&loaded.config))?;
+        check_files(&loaded.config).await?;
         let source = if arguments.config.exists() {
             arguments.config.to_string_lossy()
         } else {
@@ -94,23 +84,22 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{source} is valid.");
         return Ok(());
     }
-    runtime.block_on(async {
-        let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
-        let log_filter = telemetry.log_filter_handle();
-        let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
-        let reloads = loaded.follow(&env, move |log| log_filter.change(log));
-        let supervisor = arguments
-            .hold
-            .then(|| Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?))
-            .transpose()?;
-        let stdin_closed = async {
-            if let Some(mut pipe) = supervisor {
-                // An error counts as end of input.
-                let _ = pipe.read_to_end(&mut Vec::new()).await;
-            }
-        };
-        let result = daemon::run(reloads, bandwidth_file, env.clone(), stdin_closed, stop_signal()).await;
-        telemetry.shutdown(&env).await;
-        result
-    })
+    let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
+    hayloft_common::config::variables::report_for_daemon();
+    let log_filter = telemetry.log_filter_handle();
+    let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
+    let reloads = loaded.follow(&env, move |log| log_filter.change(log));
+    let supervisor = arguments
+        .hold
+        .then(|| Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?))
+        .transpose()?;
+    let stdin_closed = async {
+        if let Some(mut pipe) = supervisor {
+            // An error counts as end of input.
+            let _ = pipe.read_to_end(&mut Vec::new()).await;
+        }
+    };
+    let result = daemon::run(reloads, bandwidth_file, env.clone(), stdin_closed, stop_signal()).await;
+    telemetry.shutdown(&env).await;
+    result
 }

@@ -35,7 +35,7 @@ impl Credentials {
             return Ok(Self { identity, trust, peers, zone: zone.or(secret.zone()) });
         }
         let identity = match &config.identity_file {
-            Some(path) => Identity::load_or_create(path)?,
+            Some(path) => Identity::read_or_create(path, config.allow_world_readable_secrets)?,
             None => Identity::generate()?,
         };
         let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();

@@ -23,11 +23,11 @@ class Reply:
         return json.loads(self.body)
 
 
-def fetch(url: str, cookie: str = "", method: str = "GET", body: bytes | None = None) -> Reply:
+def fetch(url: str, cookie: str = "", method: str = "GET", body: bytes | None = None, **headers: str) -> Reply:
     """Follows no redirect."""
     host = urllib.parse.urlsplit(url).netloc
     connection = http.client.HTTPConnection(host, timeout=60)
-    connection.request(method, url.partition(host)[2], body, {"cookie": cookie, "x-hayloft-console": "1"})
+    connection.request(method, url.partition(host)[2], body, {"cookie": cookie, "x-hayloft-console": "1"} | headers)
     response = connection.getresponse()
     return Reply(response.status, response.headers, response.read())
 

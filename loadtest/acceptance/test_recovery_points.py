@@ -232,7 +232,7 @@ def test_one_command_turns_points_on(home: Cluster, operator: BrowserContext) ->
     wait_for(lambda: home.ctl("health", "--strict", check=False).returncode == 0)
     assert "hayloft recovery-points enable" in hayloft("--cluster", home.file, "status", "--details").stdout
     page = opened(home, operator, "")
-    expect(page.get_by_text("sudo hayloft recovery-points enable")).to_be_visible()
+    expect(page.get_by_text("hayloft recovery-points enable")).to_be_visible()
     check_page(page, "recovery-points-off")
     page.close()
     home.ctl("recovery-points", "enable")

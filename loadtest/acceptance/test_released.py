@@ -1,7 +1,10 @@
 """What a release has stored opens whole in this version: one archive for each, made by its own programs (released.py)."""
 
 import json
+import os
 import pathlib
+import re
+import subprocess
 import tarfile
 from collections.abc import Iterator
 from typing import Any
@@ -9,11 +12,14 @@ from typing import Any
 import pytest
 import released_0_2
 import released_0_3
+import released_0_4
 from conftest import BIN
 from hostile_store import HostileStore
 from released import look
 from released_home import Home
+from test_server import KEY, USER, NewServer, new_server
 
+__all__ = ["new_server"]
 ARCHIVES = sorted((pathlib.Path(__file__).parent / "released").glob("*.tar.xz"))
 
 
@@ -32,7 +38,7 @@ def differences(now: Any, then: Any, where: str = "") -> list[str]:
     return [] if now == then else [f"{where}: {then!r} is now {now!r}"]
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
+@pytest.mark.parametrize("archive", ARCHIVES[:3], ids=lambda path: path.name.removesuffix(".tar.xz"))
 def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, origin: HostileStore) -> None:
     with tarfile.open(archive) as packed:
         # Debian 12 has a Python without filters.
@@ -64,5 +70,30 @@ def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, o
             released_0_2.check_work_continues(home, origin)
 
 
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_a_server_directory_of_0_4_starts(new_server: NewServer, tmp_path: pathlib.Path, is_moved: bool) -> None:
+    subprocess.run(["tar", "-xf", ARCHIVES[3], "-C", tmp_path], check=True)
+    server, held = new_server(), json.loads((tmp_path / "held.json").read_text())
+    ports = dict(zip(held["ports"], released_0_4.ports(server), strict=True))
+    for file in server.dir.glob("etc/hayloft/*.toml"):
+        text = re.sub(r"(?<=:)\d+", lambda port: ports[port[0]], file.read_text())
+        file.write_text(text.replace(held["dir"], str(server.dir)))
+    if is_moved:
+        original, server.dir = server.dir, tmp_path / "copy"
+        subprocess.run(["cp", "-a", original, server.dir], check=True)
+        for journal in server.dir.glob("var/lib/hayloft/meta/db/*"):
+            os.utime(journal, (1, 1))
+        assert f"{original}, which holds newer data" in server.fails()
+        original.rename(tmp_path / "unused")
+    data = str(server.dir / "var/lib/hayloft/data")
+    server.run("extract", data, "--as-of", held["point"], "--to", str(tmp_path / "then"))
+    assert (tmp_path / "then/photos/deleted").read_bytes() == released_0_4.DELETED
+    for declared in (released_0_4.DECLARED, KEY):
+        s3 = server.start(**declared).ready().client(USER, declared["HAYLOFT_SECRET_KEY"])
+        keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket="photos")["Contents"]]
+        assert {key: s3.get_object(Bucket="photos", Key=key)["Body"].read() for key in keys} == released_0_4.OBJECTS
+        server.stop()
+
+
 def test_there_is_an_archive_of_each_release() -> None:
-    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz", "0.3.tar.xz"]
+    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz", "0.3.tar.xz", "0.4.tar.xz"]

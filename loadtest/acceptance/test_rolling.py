@@ -1,6 +1,7 @@
 """What is done to a cluster that works on: its secret is changed, its programs are replaced by those of another release."""
 
 import contextlib
+import json
 import os
 import pathlib
 import subprocess
@@ -9,7 +10,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 from conftest import BIN, Cluster, wait_for
+from console_http import fetch
 from load import Load
+from pools import Pool
 from test_commands import refusal, text
 
 RECORD = {"Bucket": "records", "Key": "ledger"}
@@ -88,7 +91,7 @@ def test_an_upgrade_from_0_1_lets_settings_in_with_the_last_node(own_cluster: Cl
     assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tagging["TagSet"]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4"])
 def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) -> None:
     released = programs_of(release)
     cluster = own_cluster.start(programs=released)
@@ -97,6 +100,24 @@ def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) ->
         with load:
             replace_all(cluster, programs)
         load.check()
+
+
+def test_an_upgrade_from_0_4_serves_a_pool_at_once_and_replaces_secrets_last(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.4"))
+    cluster.replace(cluster.processes("gateway")[0])
+    admin, key = cluster.info["admin"], cluster.ctl("key", "create", "app")
+    url, headers = f"{admin['url']}/v2/ImportKey?replaceSecret=true", {"Authorization": f"Bearer {admin['token']}"}
+    body = json.dumps({"accessKeyId": key["accessKeyId"], "secretAccessKey": "another secret"}).encode()
+    with Pool(cluster) as pool:
+        first = pool.start()
+        for node in cluster.processes("storage"):
+            second, target = pool.start(), {"Bucket": "dev", "Key": node["name"]}
+            second.s3().put_object(**target, Body=bytes(100_000), IfNoneMatch="*")
+            second.stop()
+            assert all(s3.get_object(**target)["Body"].read() == bytes(100_000) for s3 in (first.s3(), cluster.client(1)))
+            assert b"runs 0.4" in fetch(url, method="POST", body=body, **headers).body
+            cluster.replace(node)
+    wait_for(lambda: fetch(url, method="POST", body=body, **headers).status == 200)
 
 
 def test_an_upgrade_from_0_3_switches_to_signed_layouts_under_load(own_cluster: Cluster) -> None:

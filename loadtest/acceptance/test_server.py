@@ -42,11 +42,12 @@ class Server:
             str(free_port()),
         ]
         self.options += ["--rpc-port", self.rpc.split(":")[1]]
+        self.launcher: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, **variables: str) -> "Server":
         with self.log.open("wb") as log:
-            command = [BIN / "hayloft", "server", self.dir, *self.options]
+            command = [*self.launcher, BIN / "hayloft", "server", self.dir, *self.options]
             self.process = subprocess.Popen(command, env={**ENVIRONMENT, **variables}, stdout=log, stderr=log)
         return self
 
@@ -146,10 +147,9 @@ def test_declarations_exist_when_s3_opens_and_a_restart_deletes_nothing(
     assert "another `hayloft server`" in server.run("server", str(server.dir), code=1)
     server.stop()
 
-    assert "exists with another secret" in server.fails(**{**KEY, "HAYLOFT_SECRET_KEY": "Spring2027!"})
     log = server.start(HAYLOFT_BUCKETS="photos,site", HAYLOFT_NAME="other", HAYLOFT_JOIN_TOKN="x").ready().log.read_text()
-    assert re.findall("the bucket (.*) keeps its policy", log) == ["site"] and "keeps the name" in log
-    assert re.findall("the variable (.*) is unknown", log) == ["HAYLOFT_JOIN_TOKN"]
+    assert re.findall("The bucket (.*) keeps its policy", log) == ["site"] and "keeps the name" in log
+    assert re.findall("The variable (.*) is unknown", log) == ["HAYLOFT_JOIN_TOKN"]
     server.run("bucket", "unset", "site", "policy")
     assert s3.get_object(Bucket="photos", Key="a")["Body"].read() == b"hay"
     settings = server.run("bucket", "create", "laptop", "--with-key")
@@ -301,7 +301,7 @@ def test_a_copy_of_a_running_node_is_reported(new_server: NewServer) -> None:
     clone = new_server("clone")
     shutil.copytree(lyon.dir, clone.dir, symlinks=True)
     config = clone.dir / "etc/hayloft/storage.toml"
-    config.write_text(config.read_text().replace(str(lyon.dir), str(clone.dir)).replace(lyon.rpc, clone.rpc))
+    config.write_text(config.read_text().replace(lyon.rpc, clone.rpc))
     lyon.start().ready()
     clone.start(HAYLOFT_ADMIN_API_BIND_ADDR=f"127.0.0.1:{free_port()}").ready()
     wait_for(lambda: "Two copies of" in paris.run("status"), 120)
@@ -336,6 +336,11 @@ def test_members_form_a_cluster_by_themselves_and_never_a_second(new_server: New
         server.ready().client().put_object(Bucket="photos", Key=server.dir.name)
     first = servers[0]
     first.run("--admin-url", f"http://127.0.0.2:{port}", "--admin-token", "ab" * 32, "layout", "wait")
+    roster = f"http://127.0.0.2:{port}/v2/GetRoster?showMemberSalt=true"
+    scoped = first.run("--admin-url", roster.split("/v2")[0], "--admin-token", "ab" * 32, "--json", "token", "create", "x")
+    for token, is_shown in [("ab" * 32, True), (json.loads(scoped)["secretToken"], False)]:
+        with urllib.request.urlopen(urllib.request.Request(roster, headers={"Authorization": f"Bearer {token}"})) as reply:
+            assert ("memberSalt" in json.load(reply)) == is_shown
     first.stop()
     # A gateway may learn only with its next ping that reads no longer go to the first node alone.
     wait_for(lambda: count_objects(servers[1]) == 3, 10)

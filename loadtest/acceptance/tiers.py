@@ -9,7 +9,7 @@ BASIC = """
     access access_paths admin beside boto3 checksums conditions conformance k2v
     malformed ownership quotas settings signatures
 """.split()
-# Files and tests that build foreign SDKs, measure load, or run for about a minute or more.
+# Files and tests that build foreign SDKs, need loop devices, measure load, or run for about a minute or more.
 # All that is in neither list is in the merge tier.
 RELEASE = [
     "acme",
@@ -33,6 +33,7 @@ RELEASE = [
     "sdks::go_sdks",
     "sdks::java_sdk_2",
     "sdks::javascript_sdk_3",
+    "volumes::only_known_disks_are_promised",
 ]
 # The files that take longest or wait most. They go first, so that no core is idle at the end.
 LONGEST = """

@@ -1,16 +1,21 @@
 //! `hayloft-storage`: reads its configuration file and runs a storage node until SIGTERM or Ctrl-C. Its sub-commands work
 //! on a node that is stopped.
 
+use crate::blocks::MARKER;
 use crate::daemon::{self, Accepted};
 use crate::data_disks::Rebuilt;
+use crate::meta::MetaError;
 use crate::{process, recovery};
+use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use hayloft_common::config::StorageConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
 use hayloft_common::config::hosting::{self, HostSettings};
+use hayloft_common::config::moment::{Moment, MomentError};
 use hayloft_common::config::size::human_size;
+use hayloft_common::config::{Loaded, StorageConfig};
 use hayloft_common::env::{Env, stop_signal};
-use hayloft_common::{date, file, telemetry};
+use hayloft_common::process::run_daemon;
+use hayloft_common::{date, telemetry};
 use std::path::{Path, PathBuf};
 
 /// The name of the standalone binary.
@@ -48,7 +53,8 @@ enum Command {
     /// Rebuild the block index by scanning the data disks. It is safe to interrupt and run again. At its next start, the
     /// node deletes blocks that nothing references.
     RebuildIndex,
-    /// Accept a replacement disk at PATH. If it is empty, the old disk's blocks are fetched from other nodes. If it comes
+    /// Accept a replacement disk at PATH. If it is empty, the old disk's blocks are fetched from other nodes after the next start, and
+    /// the node may be running. If it comes
     /// from a node that is permanently gone, this node adopts it with its blocks.
     AcceptDisk {
         /// The disk's path, as written in `data_dir`.
@@ -65,7 +71,7 @@ enum Command {
     /// Release this machine's recovery points before they expire. The next start frees the space of deleted data, which can
     /// then no longer be extracted. Without --yes, it shows what would be released.
     ReleasePoints {
-        /// Release only the points taken before this time, such as 2030-01-31 (midnight UTC) or 2030-01-31T12:00:00Z.
+        /// Release only the points taken before this time, such as 2030-01-31 (midnight UTC), "2030-01-31 12:00" or "7d ago".
         #[arg(long, value_name = "DATE", value_parser = parse_date)]
         before: Option<u64>,
         /// Confirm that the points are released permanently.
@@ -74,17 +80,37 @@ enum Command {
     },
 }
 
-fn parse_date(text: &str) -> Result<u64, &'static str> {
-    date::read_iso(text).ok_or("expected a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+fn parse_date(text: &str) -> Result<u64, MomentError> {
+    Moment::parse(text, Env::real().wall_millis()).map(|moment| moment.first_ms)
 }
-
-/// How long shutdown waits for background disk work, which may take minutes and is safe to interrupt.
-const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Runs the daemon, or the command selected by the arguments.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    file::set_private_umask();
     let loaded = StorageConfig::open(&arguments.config)?;
+    if arguments.command.is_some() {
+        become_owner(&loaded.config.metadata_dir)
+            .context("cannot switch to the user who owns metadata_dir")?;
+    }
+    run_daemon(run_selected(arguments, loaded))?
+}
+
+/// Makes root act as the node's user, who could not open files that root creates. Only this thread and later ones change.
+fn become_owner(dir: &Path) -> std::io::Result<()> {
+    use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_uid};
+    if let Some(owner) =
+        rustix::fs::stat(dir).ok().filter(|dir| dir.st_uid != 0 && rustix::process::geteuid().is_root())
+    {
+        set_thread_gid(Gid::from_raw(owner.st_gid))?;
+        set_thread_uid(Uid::from_raw(owner.st_uid))?;
+    }
+    Ok(())
+}
+
+fn is_running(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(MetaError::Locked { .. }))
+}
+
+async fn run_selected(arguments: &Arguments, loaded: Loaded<StorageConfig>) -> anyhow::Result<()> {
     let config = loaded.config.clone();
     let bandwidth_file = bandwidth::path(config.bandwidth_file.as_deref(), &arguments.config);
     let hosting_file = hosting::path(config.hosting_file.as_deref(), &arguments.config);
@@ -100,29 +126,27 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_keep_alive(std::time::Duration::from_mins(1))
-        .build()?;
-    let result = runtime.block_on(async {
-        let telemetry = telemetry::init(&config.log, &config.trace, NAME)?;
-        let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
-        let result = match &arguments.command {
-            None => {
-                let log_filter = telemetry.log_filter_handle();
-                let live_config = loaded.follow(&env, move |log| log_filter.change(log));
-                process::run(live_config, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
-            }
-            Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
-            Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),
-            Some(Command::AcceptDisk { path }) => accept_disk(&config, path),
-            Some(Command::ForceNewCluster { yes }) => force_new_cluster(&config, &env, *yes).await,
-        };
-        telemetry.shutdown(&env).await;
-        result
-    });
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    result
+    let telemetry = telemetry::init(&config.log, &config.trace, NAME)?;
+    let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
+    let result = match &arguments.command {
+        None => {
+            hayloft_common::config::variables::report_for_daemon();
+            let log_filter = telemetry.log_filter_handle();
+            let live_config = loaded.follow(&env, move |log| log_filter.change(log));
+            process::run(live_config, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
+        }
+        Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
+        Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),
+        Some(Command::AcceptDisk { path }) => accept_disk(&config, path, &env),
+        Some(Command::ForceNewCluster { yes }) => force_new_cluster(&config, &env, *yes).await,
+    };
+    telemetry.shutdown(&env).await;
+    result.map_err(|error| match arguments.command {
+        Some(_) if is_running(&error) => anyhow::anyhow!(
+            "{error:#}. Stop the node first. For a container, stop it, and put this command after `docker run --rm --volumes-from CONTAINER IMAGE`"
+        ),
+        _ => error,
+    })
 }
 
 fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
@@ -237,9 +261,18 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
     Ok(())
 }
 
-fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<()> {
+fn accept_disk(config: &StorageConfig, path: &Path, env: &Env) -> anyhow::Result<()> {
     let display_path = path.display();
-    match daemon::accept_disk(config, path)? {
+    let accepted = daemon::accept_disk(config, path);
+    // The metadata of a running node is locked, and that of a moved one knows the disk by another path.
+    if accepted.is_err() && !path.join(MARKER).exists() {
+        daemon::initialize_disk(config, path, env)?;
+        println!(
+            "{display_path} is now a new disk. Restart the node or its container to fill it from the other copies."
+        );
+        return Ok(());
+    }
+    match accepted? {
         Accepted::Forgotten(previous) => println!(
             "{display_path} is no longer known as disk {previous}. If it is empty, the next start initializes it as a new disk."
         ),

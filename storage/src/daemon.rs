@@ -10,7 +10,7 @@ use crate::commit;
 use crate::data_disks;
 use crate::disk::{Disk, RealDisk};
 use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation};
-use crate::limits::{DEFAULT_DISK_RESERVE, DEFAULT_SEGMENT_SIZE};
+use crate::limits::{DEFAULT_DISK_RESERVE, DEFAULT_SEGMENT_SIZE, OPEN_SEGMENTS_PER_DISK};
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
@@ -54,6 +54,7 @@ use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::process::{memory_limit, open_file_limit};
 use hayloft_proto_rpc::cluster::Cluster;
 use hayloft_proto_rpc::limits::Limits;
 use hayloft_proto_rpc::membership::Membership;
@@ -65,6 +66,7 @@ use hayloft_proto_rpc::transport::handshake::hello::{Member, Role};
 use hayloft_proto_rpc::transport::pool::Pool;
 use hayloft_proto_rpc::transport::secure::{Secure, local_socket_name};
 use hayloft_proto_rpc::transport::server::{self, Server};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -367,7 +369,7 @@ pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     if let Err(error) = remove_world_access(dir) {
         tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, which includes all secret keys: run `chmod 700` on the directory");
     }
-    Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
+    Ok(Identity::read_or_create(&dir.join(IDENTITY_FILE), config.allow_world_readable_secrets)?)
 }
 
 fn cluster_id(config: &StorageConfig) -> anyhow::Result<ClusterId> {
@@ -377,7 +379,11 @@ fn cluster_id(config: &StorageConfig) -> anyhow::Result<ClusterId> {
 /// Finds the problems of a configuration without starting or writing anything.
 pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> {
     let key_file = config.metadata_dir.join(IDENTITY_FILE);
-    let key = if key_file.exists() { Identity::load(&key_file)? } else { Identity::generate()? };
+    let key = if key_file.exists() {
+        Identity::read(&key_file, config.allow_world_readable_secrets)?
+    } else {
+        Identity::generate()?
+    };
     match cluster_id(config) {
         Ok(cluster) => Ok(preflight::all(config, &blocks::Identity { cluster, node: key.id() })),
         // The cluster ID comes from the roster file, which is usually in `metadata_dir`. If that directory is unusable, report it as the cause.
@@ -424,13 +430,17 @@ fn disk_reserves(dirs: &[DataDir]) -> Vec<u64> {
     dirs.iter().filter_map(total).map(reserve_of).collect()
 }
 
+/// The engines of the process's `nodes` share a quarter of its open files, and a sixteenth of its memory for their memtables.
 pub(crate) fn open_engine(
     config: &StorageConfig,
     identity: &meta::Identity,
+    nodes: usize,
 ) -> Result<FjallEngine, MetaError> {
-    let mut fjall = fjall::Config::new(config.metadata_dir.join("db")).for_node(&identity.node);
+    let mut fjall = fjall::Config::new(config.metadata_dir.join("db"));
     fjall.cache_bytes = config.meta_cache_size;
-    FjallEngine::open(&fjall, identity)
+    fjall.memtable_bytes = (memory_limit() / 16 / nodes as u64).clamp(8 << 20, fjall.memtable_bytes);
+    fjall.open_files = (open_file_limit() / 4 / nodes).clamp(10, fjall.open_files);
+    FjallEngine::open(&fjall.for_node(&identity.node), identity)
 }
 
 /// Rebuilds the block index of a node that is stopped; see `data_disks::rebuild`.
@@ -440,9 +450,16 @@ pub async fn rebuild_index(
     progress: &mut dyn FnMut(&data_disks::Rebuilt),
 ) -> anyhow::Result<data_disks::Rebuilt> {
     let (engine, identity) = open_stopped(config)?;
-    data_disks::rebuild_stopped(&engine, disk_configs(config), identity, block_config(config), env, progress)
-        .await
-        .map_err(Into::into)
+    data_disks::rebuild_stopped(
+        &engine,
+        disk_configs(config),
+        identity,
+        block_config(config, 1),
+        env,
+        progress,
+    )
+    .await
+    .map_err(Into::into)
 }
 
 /// The result of accepting a data directory on a stopped node.
@@ -454,15 +471,35 @@ pub enum Accepted {
     Adopted(NodeId),
 }
 
-/// Lets a stopped node use the data directory `path`, although it is not the disk recorded for that path or belongs to another node.
-pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Result<Accepted> {
+/// The configuration of the node that has a data directory, and that directory's path as it is configured.
+fn node_of_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<(StorageConfig, PathBuf)> {
     let resolved = path.canonicalize().ok();
     let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let nodes = config.nodes();
-    let found = nodes.iter().find_map(|node| Some((node, &node.data_dir.iter().find(matches_path)?.path)));
-    let (config, path) = found
-        .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?;
+    let found = config
+        .nodes()
+        .iter()
+        .find_map(|node| Some((node.clone(), node.data_dir.iter().find(matches_path)?.path.clone())));
+    found.with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))
+}
+
+/// Marks the empty directory `path` as a new disk. This needs no metadata, so the node may be running.
+pub(crate) fn initialize_disk(config: &StorageConfig, path: &Path, env: &Env) -> anyhow::Result<()> {
+    let (config, path) = &node_of_disk(config, path)?;
+    if let Some(problem) = preflight::writable("data_dir", path) {
+        return Err(problem.into());
+    }
+    let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
+    Ok(blocks::initialize(
+        &RealDisk::new(path),
+        &owner,
+        blocks::DiskId(u32::from_le_bytes(env.random_bytes())),
+    )?)
+}
+
+/// Lets a stopped node use the data directory `path`, although it is not the disk recorded for that path or belongs to another node.
+pub fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<Accepted> {
+    let (config, path) = &node_of_disk(config, path)?;
     let (engine, identity) = open_stopped(config)?;
     if let Some(previous) = blocks::adopt(&RealDisk::new(path), &identity)? {
         return Ok(Accepted::Adopted(previous));
@@ -501,14 +538,17 @@ pub async fn force_new_cluster(
 /// Opens the metadata of a stopped node.
 pub(crate) fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
     let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
-    let engine = open_engine(config, &owner).context("cannot open the metadata; is the node stopped?")?;
+    let engine = open_engine(config, &owner, 1).context("cannot open the metadata; is the node stopped?")?;
     Ok((Arc::new(engine), owner))
 }
 
-pub(crate) fn block_config(config: &StorageConfig) -> BlockConfig {
+/// The disks of the process's `nodes` share a quarter of its open files.
+pub(crate) fn block_config(config: &StorageConfig, nodes: usize) -> BlockConfig {
     let reserves = disk_reserves(&config.data_dir);
     BlockConfig {
         data_fsync: config.data_fsync,
+        open_segments: OPEN_SEGMENTS_PER_DISK
+            .min(open_file_limit() / 4 / nodes / config.data_dir.len().max(1)),
         disk_reserve: reserves.iter().copied().min().unwrap_or(DEFAULT_DISK_RESERVE),
         // On a full disk, compaction must be able to copy a segment within its part of the reserve. The largest disk decides, because it
         // would have too many small segments.

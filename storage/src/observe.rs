@@ -8,6 +8,7 @@ use crate::workers::Background;
 use crate::workers::gc::tombstones;
 use crate::workers::repair::resync;
 use hayloft_common::config::StorageConfig;
+use hayloft_common::guesses::GuessLimiter;
 use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
 };
@@ -32,6 +33,7 @@ pub struct Observer {
     workers: WorkerMetrics,
     blocks: BlockState,
     commits: CommitMetrics,
+    guesses: GuessLimiter,
     config: watch::Receiver<Arc<StorageConfig>>,
 }
 
@@ -44,8 +46,8 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
     let connection_limit = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = connection_limit.clone().acquire_owned().await else { return };
-        let stream = match listener.accept().await {
-            Ok(accepted) => accepted.stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => (accepted.stream, accepted.from),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection on the admin port");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -56,8 +58,8 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
         env.spawn("admin connection", async move {
             let _permit = permit;
             let service = hyper::service::service_fn(move |request| {
-                let observer = observer.clone();
-                async move { Ok::<_, Infallible>(observer.respond(&request).await) }
+                let (observer, peer) = (observer.clone(), peer.clone());
+                async move { Ok::<_, Infallible>(observer.respond(&request, &peer).await) }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(hyper_util::rt::TokioTimer::new())
@@ -86,6 +88,7 @@ impl Observer {
             workers: WorkerMetrics::new(&metrics)?,
             blocks: BlockState::new(&metrics)?,
             commits: CommitMetrics::new(&metrics)?,
+            guesses: GuessLimiter::default(),
             metrics,
             background,
             machine,
@@ -93,13 +96,13 @@ impl Observer {
         })
     }
 
-    async fn respond(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: &Request<Incoming>, peer: &str) -> Response<Full<Bytes>> {
         if request.method() != Method::GET {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
         }
         match request.uri().path() {
             "/health" => self.health().await,
-            "/metrics" | "/status" if !self.is_metrics_authorized(request) => {
+            "/metrics" | "/status" if !self.is_metrics_authorized(request, peer).await => {
                 text(StatusCode::FORBIDDEN, "a metrics token is required\n".into())
             }
             "/metrics" => self.scrape().await,
@@ -231,12 +234,14 @@ impl Observer {
         gauges.mirror_failing_disks.set(gauge(status.errors.len() as u64));
     }
 
-    fn is_metrics_authorized(&self, request: &Request<Incoming>) -> bool {
-        let config = self.config.borrow();
+    async fn is_metrics_authorized(&self, request: &Request<Incoming>, peer: &str) -> bool {
+        let config = self.config.borrow().clone();
         let Some(token) = config.admin.metrics_token() else { return !config.admin.metrics_require_token };
         let presented = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let presented = presented.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
-        token.matches(presented)
+        let is_correct = token.matches(presented);
+        self.guesses.admit(&self.background.node.env, peer, "metrics token", is_correct).await.is_ok()
+            && is_correct
     }
 }
 

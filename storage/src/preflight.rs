@@ -2,8 +2,8 @@
 //! for `--check`.
 
 use crate::blocks;
-use crate::disk::{Disk as _, RealDisk};
-use hayloft_common::config::StorageConfig;
+use crate::disk::{Backing, RealDisk};
+use hayloft_common::config::{DataDir, StorageConfig};
 use hayloft_common::id::NodeId;
 use hayloft_proto_rpc::transport::pool::Pool;
 use rustix::fs::{Access, access};
@@ -35,11 +35,19 @@ pub enum Problem {
     #[error("{first} and {second} in `data_dir` are on one file system: is a disk not mounted?")]
     SharedFileSystem { first: PathBuf, second: PathBuf },
     #[error(
-        "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user has write access"
+        "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user has write access{}",
+        owner_advice(path, reason)
     )]
     Directory { key: &'static str, path: PathBuf, reason: std::io::Error },
     #[error(transparent)]
     Disk(#[from] blocks::OpenError),
+}
+
+fn owner_advice(path: &Path, reason: &std::io::Error) -> String {
+    if reason.kind() != std::io::ErrorKind::PermissionDenied || !path.exists() {
+        return String::new();
+    }
+    format!(". {}", hayloft_common::file::chown_advice(path))
 }
 
 impl Problem {
@@ -127,15 +135,32 @@ fn announced_address(config: &StorageConfig) -> Option<Problem> {
 
 /// Detects data directories that share a file system. Skips those with a configured capacity, which may share one on purpose.
 fn shared_file_system(config: &StorageConfig) -> Option<Problem> {
-    let mut seen: Vec<(u64, &PathBuf)> = Vec::new();
-    for dir in config.data_dir.iter().filter(|dir| !dir.read_only && dir.capacity.is_none()) {
-        let Ok(Some(id)) = RealDisk::new(&dir.path).file_system() else { continue };
-        if let Some((_, first)) = seen.iter().find(|(other, _)| *other == id) {
-            return Some(Problem::SharedFileSystem { first: (*first).clone(), second: dir.path.clone() });
-        }
-        seen.push((id, &dir.path));
-    }
-    None
+    let dirs = config.data_dir.iter().filter(|dir| !dir.read_only && dir.capacity.is_none());
+    let [first, second] = find_pair(dirs, |(_, first), (_, second)| first.volume == second.volume)?;
+    Some(Problem::SharedFileSystem { first, second })
+}
+
+/// A warning if two nodes of this machine keep their copies on one disk.
+pub fn shared_disk(config: &StorageConfig) -> Option<String> {
+    let [first, second] =
+        find_pair(&config.data_dir, |(a, first), (b, second)| a.node != b.node && first.overlaps(second))?;
+    Some(format!(
+        "{} and {} are on the same disk or pool, so one failure can destroy both copies. Check that all disks are mounted, or move \
+         one directory to another disk.",
+        first.display(),
+        second.display()
+    ))
+}
+
+fn find_pair<'a>(
+    dirs: impl IntoIterator<Item = &'a DataDir>,
+    is_match: impl Fn(&(&DataDir, Backing), &(&DataDir, Backing)) -> bool,
+) -> Option<[PathBuf; 2]> {
+    let all: Vec<_> = dirs.into_iter().filter_map(|dir| Some((dir, Backing::of(&dir.path).ok()?))).collect();
+    all.iter().enumerate().find_map(|(index, second)| {
+        let first = all[..index].iter().find(|first| is_match(first, second))?;
+        Some([first.0.path.clone(), second.0.path.clone()])
+    })
 }
 
 /// Checks that `dir` is writable or, if it does not exist yet, that its nearest existing ancestor is.

@@ -17,7 +17,7 @@ use futures::future::{join_all, select_all};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::env::{Env, advise_on_tcp};
 use hayloft_common::planted::PlantedBugs;
-use hayloft_common::service;
+use hayloft_common::{service, warnings};
 use hayloft_proto_rpc::limits::Limits;
 use hayloft_proto_rpc::message::operate::Repair;
 use hayloft_proto_rpc::roster::file::{RosterFile, SavedRoster};
@@ -37,11 +37,12 @@ pub(crate) async fn run(
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let configs = latest_config.borrow().nodes();
+    warnings::set("disks", preflight::shared_disk(&latest_config.borrow()));
     advise_on_tcp(&*env.net);
     let machine = Machine::start(&env, hosting_file)?;
     let mut nodes = Vec::new();
     for config in &configs {
-        let running = start_node(config, &machine, &env).await?;
+        let running = start_node(config, configs.len(), &machine, &env).await?;
         machine.add(&running.background).await;
         if let Some(first) = nodes.first() {
             let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
@@ -88,7 +89,12 @@ fn remove(file: &Path) -> anyhow::Result<()> {
     std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))
 }
 
-async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> anyhow::Result<Running> {
+async fn start_node(
+    config: &StorageConfig,
+    nodes: usize,
+    machine: &Machine,
+    env: &Env,
+) -> anyhow::Result<Running> {
     restore_key(config)?;
     let key = identity(config)?;
     let (saved, store) =
@@ -96,7 +102,7 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
     let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
     trust.check_own_key()?;
     let owner = meta::Identity { cluster: trust.cluster(), node: key.id() };
-    let engine = open_engine(config, &owner)?;
+    let engine = open_engine(config, &owner, nodes)?;
     let is_new = meta::format::is_unused(&engine)?;
     preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
     let disks = disk_configs(config);
@@ -119,7 +125,7 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
         engine: Arc::new(engine),
         disks,
         metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
-        blocks: BlockConfig { space_limit: machine.space_limit.clone(), ..block_config(config) },
+        blocks: BlockConfig { space_limit: machine.space_limit.clone(), ..block_config(config, nodes) },
         commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },
         rpc: if config.rpc_bridge {
             Limits::default()

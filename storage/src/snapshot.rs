@@ -158,11 +158,8 @@ impl Snapshots {
     }
 
     fn list(&self) -> Result<Vec<PathBuf>, SnapshotError> {
-        match std::fs::read_dir(&self.dir) {
-            Ok(entries) => {
-                let paths: Result<Vec<_>, _> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
-                paths.map_err(io("cannot list", &self.dir))
-            }
+        match hayloft_common::file::list_own(&self.dir) {
+            Ok(entries) => Ok(entries.iter().map(std::fs::DirEntry::path).collect()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(io("cannot list", &self.dir)(error)),
         }
@@ -208,8 +205,7 @@ fn sync(path: &Path) -> std::io::Result<()> {
 
 fn directory_size(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
-    for entry in std::fs::read_dir(path)? {
-        let entry = entry?;
+    for entry in hayloft_common::file::list_own(path)? {
         let meta = entry.metadata()?;
         // The journal is a sparse file.
         bytes +=

@@ -6,8 +6,8 @@ use super::keys::Keys;
 use super::known_keys::KnownKeys;
 use super::log::LogConfig;
 use super::problem::{ConfigError, Problem, line_of};
-use super::secret::EnvVars;
-use super::{keys, secret};
+use super::secret::{EnvVars, env_allows_world_readable};
+use super::{keys, relocation, secret};
 use serde::de::DeserializeOwned;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -24,6 +24,12 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
     fn holds_secret(&self) -> bool;
     fn allow_world_readable(&self) -> bool;
     fn log(&self) -> &LogConfig;
+    /// Lowers the default sizes of caches and buffers to suit a limit of `memory` bytes. `set` has the keys that the operator chose.
+    fn fit_memory(&mut self, memory: u64, set: &Keys);
+    /// Settings that are valid, but a risk.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Validates the values and resolves secrets.
     fn validate_and_resolve(&mut self, check: &mut Check<'_>);
 }
@@ -33,7 +39,7 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
 pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), ConfigError> {
     let fail = |problems| ConfigError { path: path.into(), problems };
     let text = match std::fs::read_to_string(path) {
-        Ok(text) => text,
+        Ok(text) => relocation::for_current_place(path, text),
         Err(error)
             if error.kind() == ErrorKind::NotFound
                 && path == Path::new(T::DEFAULT_PATH)
@@ -50,14 +56,10 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
     let (config, keys): (T, _) = parse_with_keys(&text, env).map_err(fail)?;
     let allowed = config.allow_world_readable() || env_allows_world_readable(env);
     if config.holds_secret() && !allowed {
-        secret::check_mode(path)
+        secret::check_private(path)
             .map_err(|error| fail(vec![Problem { line: None, text: error.to_string() }]))?;
     }
     Ok((config, keys))
-}
-
-pub(super) fn env_allows_world_readable(env: EnvVars<'_>) -> bool {
-    env("HAYLOFT_ALLOW_WORLD_READABLE_SECRETS").is_some_and(|value| value == "true" || value == "1")
 }
 
 /// Parses and validates `text`, with environment overrides applied.
@@ -87,11 +89,6 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
         Check { origin: &origin, table: &table, env, allow_world_readable, problems, listeners: Vec::new() };
     config.validate_and_resolve(&mut check);
     if check.problems.is_empty() { Ok((config, keys::all_set(&table))) } else { Err(check.problems) }
-}
-
-/// Reads an environment variable of this process.
-pub(super) fn process_env(name: &str) -> Option<String> {
-    std::env::var(name).ok()
 }
 
 /// Reads an optional settings file. Returns the defaults if the file is missing.

@@ -4,6 +4,7 @@ use super::acme;
 use super::check::Check;
 use super::console::ConsoleConfig;
 use super::file::{File, parse};
+use super::keys::Keys;
 use super::known_keys::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer::Peer;
@@ -44,6 +45,9 @@ pub struct GatewayConfig {
     /// How long the gateway keeps serving after it has failed its readiness check at shutdown.
     #[serde(default = "default_shutdown_delay", deserialize_with = "de_duration")]
     pub shutdown_delay: Duration,
+    /// How long running requests may continue after that.
+    #[serde(default = "default_shutdown_grace", deserialize_with = "de_duration")]
+    pub shutdown_grace: Duration,
     /// The file with the limits for traffic to other zones. For the default, see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. If unset, a new key is generated at each start.
@@ -312,6 +316,10 @@ fn default_shutdown_delay() -> Duration {
     Duration::from_secs(3)
 }
 
+fn default_shutdown_grace() -> Duration {
+    Duration::from_secs(30)
+}
+
 fn default_block_ram() -> usize {
     128 << 20
 }
@@ -408,6 +416,7 @@ impl GatewayConfig {
         }
         let (min, max) = (Duration::ZERO, Duration::from_mins(1));
         check.range("shutdown_delay", self.shutdown_delay, min, max, format_duration);
+        check.range("shutdown_grace", self.shutdown_grace, min, Duration::from_hours(1), format_duration);
         check.range("cache.control_max_age", self.cache.control_max_age, min, max, format_duration);
     }
 
@@ -489,6 +498,19 @@ impl File for GatewayConfig {
 
     fn log(&self) -> &LogConfig {
         &self.log
+    }
+
+    fn fit_memory(&mut self, memory: u64, set: &Keys) {
+        if !set.contains_key("block_ram_buffer_max") {
+            self.block_ram_buffer_max =
+                ((memory / 8).min(default_block_ram() as u64) as usize).max(8 * self.block_size);
+        }
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let weak = self.admin.admin_token().filter(|token| token.is_guessable(32));
+        let text = "The admin token is weak, and could be guessed. Use at least 32 random characters, such as from `openssl rand -hex 32`.";
+        weak.map(|_| text.to_owned()).into_iter().collect()
     }
 
     fn validate_and_resolve(&mut self, check: &mut Check<'_>) {

@@ -19,14 +19,17 @@ pub mod hosting;
 mod keys;
 mod known_keys;
 mod log;
+pub mod moment;
 mod peer;
 mod problem;
 mod reload;
+pub mod relocation;
 mod rpc_secret;
 mod s3_api;
 mod secret;
 pub mod size;
 mod storage;
+pub mod variables;
 mod workers;
 
 pub use console::ConsoleConfig;
@@ -41,7 +44,7 @@ pub use problem::{ConfigError, Problem};
 pub use reload::Loaded;
 pub use rpc_secret::{RpcSecret, RpcSecretError};
 pub use s3_api::{S3ApiConfig, UnknownNames};
-pub use secret::{EnvVars, Secret, SecretError, read_file as read_secret_file};
+pub use secret::{EnvVars, Secret, SecretError, check_private, read_file as read_secret_file};
 pub use storage::{StorageAdmin, StorageConfig};
 pub use workers::WorkerSettings;
 

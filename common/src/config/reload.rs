@@ -3,11 +3,13 @@
 //! Subscribers apply the keys that can change at run time. Every other changed key is logged as needing a restart. An invalid
 //! file changes nothing.
 
-use super::file::{File, load, process_env};
+use super::file::{File, load};
 use super::keys::Keys;
 use super::log::LogConfig;
 use super::problem::ConfigError;
+use super::secret::process_env;
 use crate::env::Env;
+use crate::{process, warnings};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,16 +34,23 @@ fn keys_needing_restart<'a>(old: &'a Keys, new: &'a Keys, reloadable: &[&str]) -
 #[expect(private_bounds, reason = "only the files of the two daemons are loaded")]
 impl<T: File> Loaded<T> {
     pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
-        let (config, keys) = load(path, &process_env)?;
+        let (mut config, keys): (T, _) = load(path, &process_env)?;
+        config.fit_memory(process::memory_limit(), &keys);
         Ok(Self { config, path: path.into(), keys })
     }
 
-    /// Reloads the file at each SIGHUP and publishes the latest configuration. `log` applies the new log settings.
+    /// Whether the file or a variable sets `key`.
+    pub fn is_set(&self, key: &str) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    /// Reloads the file at each SIGHUP, and publishes the latest configuration and its warnings. `log` applies the new log settings.
     pub fn follow<E: std::error::Error + Send>(
         self,
         env: &Env,
         log: impl Fn(&LogConfig) -> Result<(), E> + Send + Sync + 'static,
     ) -> watch::Receiver<Arc<T>> {
+        warnings::set("configuration", self.config.warnings());
         let (sender, receiver) = watch::channel(Arc::new(self.config));
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => hangups,
@@ -67,6 +76,7 @@ impl<T: File> Loaded<T> {
                     );
                 }
                 keys = reloaded.keys;
+                warnings::set("configuration", reloaded.config.warnings());
                 if let Err(error) = log(reloaded.config.log()) {
                     tracing::error!(%error, "cannot change the log level; keeping the current one");
                 }

@@ -4,8 +4,10 @@
 //! by `key_file`). The environment takes precedence. Secrets never show in `Debug`, and are compared in constant time.
 //!
 //! A file that other users of the machine can read is refused, unless `allow_world_readable_secrets` is set. Files that a container
-//! platform has mounted are exempt, because the platform chooses their mode.
+//! platform has mounted are exempt, because the platform chooses their mode. So are those in the directory of `hayloft server`, which corrects
+//! or reports their modes when it starts.
 
+use super::relocation::is_server_dir;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +15,15 @@ pub(super) const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
 
 /// Reads a variable of the environment; replaced in tests.
 pub type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Reads an environment variable of this process.
+pub(super) fn process_env(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+pub(super) fn env_allows_world_readable(env: EnvVars<'_>) -> bool {
+    env("HAYLOFT_ALLOW_WORLD_READABLE_SECRETS").is_some_and(|value| value == "true" || value == "1")
+}
 
 /// A secret text, such as a bearer token. Never printed.
 #[derive(Clone, serde::Deserialize)]
@@ -27,6 +38,15 @@ impl Secret {
     /// The secret in plain text.
     pub fn expose(&self) -> &str {
         &self.0
+    }
+
+    /// Whether the secret has fewer than `min_length` characters, repeats a few, or is a sample from a manual.
+    pub fn is_guessable(&self, min_length: usize) -> bool {
+        const SAMPLES: [&str; 7] =
+            ["choosealongpassword", "minioadmin", "minio", "password", "changeme", "admin", "hayloft"];
+        let letters: String = self.0.to_lowercase().matches(char::is_alphabetic).collect();
+        let distinct: std::collections::BTreeSet<char> = self.0.chars().collect();
+        self.0.chars().count() < min_length || distinct.len() < 5 || SAMPLES.contains(&letters.as_str())
     }
 
     /// Compares `text` with the secret in constant time.
@@ -54,7 +74,7 @@ pub enum SecretError {
     #[error("cannot read secret file {path}: {source}", path = path.display())]
     Read { path: PathBuf, source: std::io::Error },
     #[error(
-        "{path} holds a secret but other users of this machine can read it (mode {mode:04o}): run `chmod 600 {path}`, or set allow_world_readable_secrets = true",
+        "{path} holds a secret but other users of this machine can read it (mode {mode:04o}): run `chmod 600 {path}`, or set HAYLOFT_ALLOW_WORLD_READABLE_SECRETS=true",
         path = path.display()
     )]
     WorldReadable { path: PathBuf, mode: u32 },
@@ -67,12 +87,17 @@ pub enum SecretError {
 }
 
 /// Refuses a file that users other than its owner and group can read or write.
-pub(super) fn check_mode(path: &Path) -> Result<(), SecretError> {
+pub fn check_private(path: &Path) -> Result<(), SecretError> {
     use std::os::unix::fs::PermissionsExt as _;
     let meta = std::fs::metadata(path).map_err(|source| SecretError::Read { path: path.into(), source })?;
     let mode = meta.permissions().mode() & 0o7777;
     // Group access stays allowed: container platforms hand secrets to a service's group.
-    if mode & 0o007 != 0 && !is_container_secret(path) {
+    let is_exempt = || {
+        env_allows_world_readable(&process_env)
+            || is_container_secret(path)
+            || path.ancestors().any(is_server_dir)
+    };
+    if mode & 0o007 != 0 && !is_exempt() {
         return Err(SecretError::WorldReadable { path: path.into(), mode });
     }
     Ok(())
@@ -89,19 +114,19 @@ fn is_container_secret(path: &Path) -> bool {
             && statfs(path).is_ok_and(|system| i128::from(system.f_type) == TMPFS)
 }
 
-/// Reads a secret's file, stripping surrounding whitespace and a byte order mark.
+/// Reads a secret's file, in UTF-8 or UTF-16, and strips surrounding whitespace.
 pub fn read_file(path: &Path, allow_world_readable: bool) -> Result<String, SecretError> {
     if path.to_str().is_some_and(|text| ["hl1-", "hlp1-"].iter().any(|prefix| text.contains(prefix)))
         && !path.exists()
     {
         return Err(SecretError::TokenAsPath);
     }
-    if !allow_world_readable {
-        check_mode(path)?;
-    }
     let text =
-        std::fs::read_to_string(path).map_err(|source| SecretError::Read { path: path.into(), source })?;
-    let text = text.trim_start_matches('\u{feff}').trim();
+        crate::text::read_file(path).map_err(|source| SecretError::Read { path: path.into(), source })?;
+    if !allow_world_readable {
+        check_private(path)?;
+    }
+    let text = text.trim();
     if text.is_empty() { Err(SecretError::Empty { path: path.into() }) } else { Ok(text.to_owned()) }
 }
 

@@ -3,6 +3,7 @@
 use super::check::Check;
 use super::data_dir::{self, DataDir, Preallocate};
 use super::file::{File, parse};
+use super::keys::Keys;
 use super::known_keys::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer::{self, Peer};
@@ -16,6 +17,8 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+
+const MIN_META_CACHE: u64 = 8 << 20;
 
 /// A storage node's configuration. The capacity and zone of a node belong to the layout.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -247,6 +250,13 @@ impl File for StorageConfig {
         &self.log
     }
 
+    fn fit_memory(&mut self, memory: u64, set: &Keys) {
+        if !set.contains_key("meta_cache_size") {
+            self.meta_cache_size =
+                (memory / 16 / self.nodes().len().max(1) as u64).clamp(MIN_META_CACHE, default_meta_cache());
+        }
+    }
+
     fn validate_and_resolve(&mut self, check: &mut Check<'_>) {
         if self.metadata_dir.as_os_str().is_empty() {
             check.fail("metadata_dir", "the path is empty".into());
@@ -262,7 +272,7 @@ impl File for StorageConfig {
                 "`node` needs a roster: set the machine up with `hayloft init --redundant`".into(),
             );
         }
-        check.range("meta_cache_size", self.meta_cache_size, 8 << 20, 1 << 40, format_size);
+        check.range("meta_cache_size", self.meta_cache_size, MIN_META_CACHE, 1 << 40, format_size);
         check.bind_addr("rpc_bind_addr", Some(&self.rpc_bind_addr));
         if let Some(addr) = &self.rpc_public_addr
             && !peer::is_host_port(addr)

@@ -62,8 +62,9 @@ impl Permissions {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRow {
     pub id: KeyId,
-    /// Fixed when the key is made. Never logged.
+    /// Never logged.
     pub secret: String,
+    /// When the secret was set. The later secret wins a merge.
     pub created_ms: u64,
     pub deleted: bool,
     pub name: Lww<String>,
@@ -101,8 +102,8 @@ impl Row for KeyRow {
 
     fn merge(&mut self, other: &Self) {
         // These fields are authenticated together, so all of them are taken from one side.
-        if (other.deleted, &other.sealed, &other.secret, other.created_ms)
-            > (self.deleted, &self.sealed, &self.secret, self.created_ms)
+        if (other.deleted, other.created_ms, &other.sealed, &other.secret)
+            > (self.deleted, self.created_ms, &self.sealed, &self.secret)
         {
             (self.deleted, self.created_ms) = (other.deleted, other.created_ms);
             self.sealed.clone_from(&other.sealed);

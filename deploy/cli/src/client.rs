@@ -31,7 +31,7 @@ pub enum ClientError {
     #[error("the admin token is not plain ASCII: check the file or variable it comes from")]
     Token,
     #[error(
-        "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url. On a machine without a gateway, run `sudo hayloft status`"
+        "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url. On a machine without a gateway, run `hayloft status` as root or in its container"
     )]
     Unreachable { url: String, reason: String },
     #[error(transparent)]

@@ -1,5 +1,7 @@
-//! Finds the directory of the `hayloft server` that runs on this machine, so that commands need no options there.
+//! Finds this machine's installation, for every command: the package's files, or the directory of a `hayloft server`.
 
+use crate::instance::{Instance, InstanceError};
+use hayloft_common::config::relocation::{SERVER_MARKER, is_server_dir};
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,21 +13,21 @@ pub const VARIABLE: &str = "HAYLOFT_DIR";
 pub(crate) const STORAGE_CONFIG: &str = "etc/hayloft/storage.toml";
 pub(crate) const GATEWAY_CONFIG: &str = "etc/hayloft/gateway.toml";
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";
-/// The server locks this file while it starts.
-const STARTUP_LOCK_FILE: &str = ".starting";
+/// Where the container image keeps the server's directory.
+const IMAGE_VOLUME: &str = "/data";
 const MAX_START_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Marks the server as starting. CLI commands wait in [`await_start`] until the returned file is closed.
 pub(crate) fn mark_starting(dir: &Path) -> std::io::Result<File> {
-    let file = File::options().create(true).write(true).truncate(false).open(dir.join(STARTUP_LOCK_FILE))?;
+    let file = File::options().create(true).write(true).truncate(false).open(dir.join(SERVER_MARKER))?;
     file.lock()?;
     Ok(file)
 }
 
 /// Waits until the server has finished starting. A command that ran earlier would report its daemons as down.
 pub(crate) fn await_start(dir: &Path) {
-    let Ok(file) = File::options().read(true).open(dir.join(STARTUP_LOCK_FILE)) else { return };
+    let Ok(file) = File::options().read(true).open(dir.join(SERVER_MARKER)) else { return };
     for _ in 0..MAX_START_WAIT.as_millis() / POLL_INTERVAL.as_millis() {
         if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return;
@@ -36,7 +38,7 @@ pub(crate) fn await_start(dir: &Path) {
 }
 
 /// Returns the directory that [`VARIABLE`] names. If the variable is unset and `/etc/hayloft` has no configuration, searches `/proc` for
-/// the container's `hayloft server` process and returns its directory.
+/// the container's `hayloft server` process and returns its directory, or else the volume of a stopped one.
 pub fn server_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(VARIABLE).filter(|dir| !dir.is_empty()) {
         return Some(dir.into());
@@ -49,7 +51,36 @@ pub fn server_dir() -> Option<PathBuf> {
         .flatten()
         .filter_map(|process| server_dir_of_process(&process.path()))
         .collect();
-    <[PathBuf; 1]>::try_from(dirs).ok().map(|[dir]| dir)
+    match &dirs[..] {
+        [dir] => Some(dir.clone()),
+        [] => {
+            Some(PathBuf::from(IMAGE_VOLUME)).filter(|_| is_main_process()).filter(|dir| is_server_dir(dir))
+        }
+        _ => None,
+    }
+}
+
+/// Whether this is a container's main process, or the child of its init.
+fn is_main_process() -> bool {
+    std::os::unix::process::parent_id() <= 1
+}
+
+/// The directory that holds the installation's `etc` and `var`.
+pub fn root(prefix: Option<&Path>) -> PathBuf {
+    prefix.map(Path::to_owned).or_else(server_dir).unwrap_or_else(|| "/".into())
+}
+
+/// The configuration files of the storage node and of the gateway.
+pub fn config_files(prefix: Option<&Path>, instance: &Instance) -> Result<[PathBuf; 2], InstanceError> {
+    let is_default = prefix.is_none() && instance.name().is_none();
+    let from_env = |variable| std::env::var_os(variable).filter(|path| is_default && !path.is_empty());
+    let (storage, gateway, root) =
+        (from_env("HAYLOFT_STORAGE_CONFIG"), from_env("HAYLOFT_GATEWAY_CONFIG"), root(prefix));
+    if storage.is_none() && gateway.is_none() {
+        instance.check_exists(&root)?;
+    }
+    let [default_storage, default_gateway] = instance.config_files(&root);
+    Ok([storage.map_or(default_storage, PathBuf::from), gateway.map_or(default_gateway, PathBuf::from)])
 }
 
 /// If `process` is a `hayloft server` and a container's main process, returns its directory, which it keeps open as a lock. Other users'
@@ -66,7 +97,7 @@ fn server_dir_of_process(process: &Path) -> Option<PathBuf> {
     }
     let mut open =
         fs::read_dir(process.join("fd")).ok()?.flatten().filter_map(|fd| fs::read_link(fd.path()).ok());
-    open.find(|path| path.is_absolute() && path.join(STARTUP_LOCK_FILE).exists())
+    open.find(|path| path.is_absolute() && path.join(SERVER_MARKER).exists())
 }
 
 /// Where a process on this machine reaches a daemon that listens on `bind`.

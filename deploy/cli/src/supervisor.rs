@@ -2,6 +2,7 @@
 
 use crate::cluster_file::{remove_if_exists, write_private};
 use anyhow::Context as _;
+use hayloft_common::config::variables::SUPERVISED;
 use hayloft_common::env::Env;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -14,15 +15,12 @@ use tokio::process::{ChildStdin, Command};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 
-/// How long a daemon may take to stop before it is killed. A gateway gives running requests 30 s.
+/// How long a daemon may take to stop before it is killed. By default, a gateway gives running requests 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(35);
 /// How many bytes are read from the end of a log.
 const TAIL_BYTES: u64 = 16 << 10;
 /// How many lines from the end of a log are shown.
 const TAIL_LINES: usize = 15;
-
-/// The environment variable that marks a daemon which must not outlive its supervisor.
-pub(crate) const SUPERVISED: &str = "HAYLOFT_SUPERVISED";
 
 /// A daemon to start.
 pub(crate) struct Daemon {
@@ -49,6 +47,7 @@ struct RunningDaemon {
 pub(crate) struct Fleet {
     env: Env,
     pid_file: Option<PathBuf>,
+    stop_timeout: Duration,
     running: Vec<RunningDaemon>,
     exits: mpsc::UnboundedReceiver<(String, std::io::Result<ExitStatus>)>,
     exit_sender: mpsc::UnboundedSender<(String, std::io::Result<ExitStatus>)>,
@@ -93,7 +92,14 @@ impl Fleet {
     /// `pid_file` lets [`stop_leftovers`] find the daemons if this process is killed.
     pub(crate) fn new(env: &Env, pid_file: Option<PathBuf>) -> Self {
         let (exit_sender, exits) = mpsc::unbounded_channel();
-        Self { env: env.clone(), pid_file, running: Vec::new(), exits, exit_sender }
+        Self {
+            env: env.clone(),
+            pid_file,
+            stop_timeout: STOP_TIMEOUT,
+            running: Vec::new(),
+            exits,
+            exit_sender,
+        }
     }
 
     /// Starts a daemon, and returns its standard input if that is a pipe.
@@ -121,6 +127,11 @@ impl Fleet {
             let _ = exit_sender.send((name, child.wait().await));
         });
         Ok(stdin)
+    }
+
+    /// Gives a gateway this long to finish its requests, if that is more than usual.
+    pub(crate) fn allow_draining(&mut self, time: Duration) {
+        self.stop_timeout = STOP_TIMEOUT.max(time + Duration::from_secs(5));
     }
 
     /// Makes every daemon read its configuration again.
@@ -183,7 +194,7 @@ impl Fleet {
         anyhow::ensure!(
             killed.is_empty(),
             "did not stop within {} s and were killed: {}",
-            STOP_TIMEOUT.as_secs(),
+            self.stop_timeout.as_secs(),
             killed.join(", ")
         );
         self.pid_file.as_deref().map_or(Ok(()), remove_if_exists)
@@ -201,7 +212,7 @@ impl Fleet {
             }
         };
         let mut names = Vec::new();
-        if tokio::time::timeout(STOP_TIMEOUT, all_exited).await.is_err() {
+        if tokio::time::timeout(self.stop_timeout, all_exited).await.is_err() {
             for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
                 signal(daemon.pid, Signal::KILL);
                 names.push(daemon.name.clone());

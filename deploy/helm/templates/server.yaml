@@ -92,6 +92,9 @@ spec:
               value: $(POD).{{ $domain }}
             - { name: HAYLOFT_MEMBERS, value: {{ join "," $members | quote }} }
             - { name: HAYLOFT_CAPACITY, value: {{ .Values.storage.capacity | quote }} }
+            {{- if not (hasKey (default dict $server.environment) "HAYLOFT_SHUTDOWN_GRACE") }}
+            - { name: HAYLOFT_SHUTDOWN_GRACE, value: 30s }
+            {{- end }}
             - { name: HAYLOFT_K2V_API_API_BIND_ADDR, value: "[::]:3904" }
             - { name: HAYLOFT_ADMIN_API_BIND_ADDR, value: "[::]:3903" }
             - { name: HAYLOFT_ADMIN_TOKEN_FILE, value: /run/secrets/hayloft/admin_token }

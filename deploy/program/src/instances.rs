@@ -12,7 +12,7 @@ pub(crate) fn has_instance_option(arguments: &[OsString]) -> bool {
     arguments.iter().any(|word| word.to_string_lossy().split('=').next() == Some("--instance"))
 }
 
-/// Returns the parsed command line. For a daemon of a named instance, it adds `--config` with the instance's file, unless `--config` was given.
+/// Returns the parsed command line. For a daemon's commands, it adds `--config` with the installation's file, unless `--config` was given.
 pub(crate) fn select(matches: &ArgMatches, mut arguments: Vec<OsString>) -> anyhow::Result<Cli> {
     let cli = Cli::from_arg_matches(matches)?;
     let Some((command, options)) = matches.subcommand() else { return Ok(cli) };
@@ -25,18 +25,20 @@ pub(crate) fn select(matches: &ArgMatches, mut arguments: Vec<OsString>) -> anyh
     let Some(daemon) = ["storage", "gateway"].iter().position(|name| *name == command) else {
         return Ok(cli);
     };
+    // `hayloft server` starts its own daemons. One that is started beside it, such as a pool's gateway, must not take its files.
+    let is_set = |flag| matches!(options.try_get_one(flag), Ok(Some(true)));
+    let starts_daemon = options.subcommand().is_none() && !is_set("check") && !is_set("print_node_id");
     match options.value_source("config") {
         Some(ValueSource::CommandLine) => {}
-        _ if is_named => {
-            let prefix = local::server_dir().unwrap_or_else(|| "/".into());
-            instance.check_exists(&prefix)?;
+        Some(ValueSource::DefaultValue) if starts_daemon && !is_named => {
+            instance.check_exists(Path::new("/"))?;
+        }
+        _ => {
+            let file = local::config_files(None, instance)?[daemon].clone();
             let end = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
-            arguments
-                .splice(end..end, ["--config".into(), instance.config_files(&prefix)[daemon].clone().into()]);
+            arguments.splice(end..end, ["--config".into(), file.into()]);
             return Ok(Cli::try_parse_from(arguments)?);
         }
-        Some(ValueSource::DefaultValue) => instance.check_exists(Path::new("/"))?,
-        _ => {}
     }
     Ok(cli)
 }

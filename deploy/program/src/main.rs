@@ -139,15 +139,15 @@ fn main() -> ExitCode {
         return exit("hayloft", Err(error.into()));
     }
     match program_name(arguments.first()) {
-        Some(name @ (storage::NAME | gateway::NAME)) if instances::has_instance_option(&arguments) => {
+        Some(name @ (storage::NAME | gateway::NAME)) => {
+            // The daemon's own parser prints the help, the version and usage errors.
+            match name {
+                _ if instances::has_instance_option(&arguments) => {}
+                storage::NAME => drop(storage::Arguments::parse_from(&arguments)),
+                _ => drop(gateway::Arguments::parse_from(&arguments)),
+            }
             let daemon = OsString::from(name.trim_start_matches("hayloft-"));
             arguments.splice(..1, ["hayloft".into(), daemon]);
-        }
-        Some(storage::NAME) => {
-            return exit(storage::NAME, storage::run(&storage::Arguments::parse_from(&arguments)));
-        }
-        Some(gateway::NAME) => {
-            return exit(gateway::NAME, gateway::run(&gateway::Arguments::parse_from(&arguments)));
         }
         // The container image links `mc` to this program, because Compose files written for MinIO use `mc ready` as their health check.
         Some("mc") if arguments.get(1).is_some_and(|word| word == "ready") => {
@@ -188,8 +188,9 @@ fn run(cli: &Cli) -> ExitCode {
             },
             Command::Completions { shell } => manual::completions(*shell),
             Command::RotateSecret { file } => {
-                let file =
-                    file.clone().unwrap_or_else(|| instance.config_dir(Path::new("/")).join("rpc_secret"));
+                let file = file.clone().unwrap_or_else(|| {
+                    instance.config_dir(&hayloft_deploy::local::root(None)).join("rpc_secret")
+                });
                 rotate_secret::run(&file).map(|instructions| print!("{instructions}"))
             }
             Command::Manual { dir } => manual::write_pages(dir),

@@ -270,6 +270,9 @@ impl Admin {
         let (created, updated) = (credential_details(body, false), credential_details(body, true));
         Some(match endpoint {
             E::CreateKey => format!("created the access key{name}{created}"),
+            E::ImportKey if call.flag("replaceSecret") => {
+                format!("replaced the secret of the access key {}", text(&body["accessKeyId"]))
+            }
             E::ImportKey => format!("imported the access key{name} ({})", text(&body["accessKeyId"])),
             E::UpdateKey => format!("changed {}{updated}", self.key_label(id).await),
             E::DeleteKey => format!("deleted {}", self.key_label(id).await),

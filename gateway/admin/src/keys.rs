@@ -74,7 +74,8 @@ impl Admin {
         self.key_to_api(&row, true).await
     }
 
-    pub(super) async fn import_key(&self, import: ImportKey) -> AdminResult<KeyInfo> {
+    pub(super) async fn import_key(&self, call: &Call) -> AdminResult<KeyInfo> {
+        let import: ImportKey = call.json()?;
         for (what, is_valid) in [
             ("accessKeyId", KeyId::is_well_formed(&import.access_key_id)),
             ("secretAccessKey", KeyId::is_valid_secret(&import.secret_access_key)),
@@ -85,7 +86,12 @@ impl Admin {
         }
         let new = NewKey { name: import.name.unwrap_or_default(), ..NewKey::default() };
         let id = KeyId(import.access_key_id);
-        let row = self.gateway.control.import_key(id, import.secret_access_key, new).await?;
+        let row = if call.flag("replaceSecret") {
+            call.caller.require(KEY_SECRETS, "replace a key's secret")?;
+            self.gateway.control.replace_secret(&id, import.secret_access_key).await?
+        } else {
+            self.gateway.control.import_key(id, import.secret_access_key, new).await?
+        };
         self.key_to_api(&row, true).await
     }
 

@@ -258,11 +258,11 @@ impl Handler for Admin {
     fn handle(
         &self,
         request: Request<RequestBody>,
-        _info: RequestInfo,
+        info: RequestInfo,
     ) -> BoxFuture<'_, Response<ResponseBody>> {
         Box::pin(async move {
             let path = request.uri().path().to_owned();
-            self.route(&path, request).await.unwrap_or_else(|error| self.error(&path, &error))
+            self.route(&path, request, &info.peer).await.unwrap_or_else(|error| self.error(&path, &error))
         })
     }
 
@@ -282,12 +282,17 @@ impl Handler for Admin {
 }
 
 impl Admin {
-    async fn route(&self, path: &str, request: Request<RequestBody>) -> AdminResult<Response<ResponseBody>> {
+    async fn route(
+        &self,
+        path: &str,
+        request: Request<RequestBody>,
+        peer: &str,
+    ) -> AdminResult<Response<ResponseBody>> {
         match (request.method(), path) {
             (&Method::GET, "/health") => return Ok(self.health()),
             (&Method::GET | &Method::HEAD, readiness::READY_PATH) => return Ok(self.monitor.readiness()),
             (&Method::GET | &Method::HEAD, readiness::LIVE_PATH) => return Ok(readiness::liveness()),
-            (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request)).await,
+            (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request), peer).await,
             (&Method::GET, openapi::PATH) => {
                 return Ok(response(StatusCode::OK, "application/json", OPENAPI.clone()));
             }
@@ -296,7 +301,8 @@ impl Admin {
             }
             _ => {}
         }
-        let caller = self.authenticate_token(bearer(&request)).await?;
+        let token = bearer(&request);
+        let caller = self.limit_guesses(peer, token, self.authenticate_token(token).await).await?;
         self.call(caller, path, request).await
     }
 
@@ -357,7 +363,7 @@ impl Admin {
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
             Endpoint::AcceptWarnings => json(&self.accept_warnings(call.json()?).await?),
             Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
-            Endpoint::GetRoster => json(&self.roster_info().await),
+            Endpoint::GetRoster => json(&self.roster_info(call).await),
             Endpoint::ImportRoster => json(&self.import_roster(&call.caller, call.json()?).await?),
             Endpoint::CreateInvitation => json(&self.create_invitation(&call.caller, call.json()?).await?),
             Endpoint::RemoveMachine => json(&self.remove_machine(&call.caller, call.json()?).await?),
@@ -393,7 +399,7 @@ impl Admin {
             Endpoint::ListKeys => json(&self.list_keys(call).await?),
             Endpoint::GetKeyInfo => json(&self.key_info(call).await?),
             Endpoint::CreateKey => json(&self.create_key(&call.caller, call.json()?).await?),
-            Endpoint::ImportKey => json(&self.import_key(call.json()?).await?),
+            Endpoint::ImportKey => json(&self.import_key(call).await?),
             Endpoint::UpdateKey => {
                 json(&self.update_key(&call.caller, call.required_param("id")?, call.json()?).await?)
             }
@@ -446,22 +452,22 @@ impl Admin {
         }
     }
 
-    async fn render_metrics(&self, bearer_token: Option<&str>) -> AdminResult<Response<ResponseBody>> {
-        let allowed = {
-            let access = self.access.load();
-            match (&access.metrics_token, bearer_token) {
-                (Some(token), Some(bearer_token)) => token.matches(bearer_token),
-                (Some(_), None) => false,
-                (None, _) => !access.metrics_require_token,
-            }
-        };
-        if !allowed
-            && !self
-                .authenticate_token(bearer_token)
-                .await
-                .is_ok_and(|caller| caller.covers(delegation::METRICS))
-        {
-            return Err(AdminError::forbidden("the metrics token is missing or wrong"));
+    async fn render_metrics(&self, token: Option<&str>, peer: &str) -> AdminResult<Response<ResponseBody>> {
+        let access = self.access.load_full();
+        if access.metrics_token.is_some() || access.metrics_require_token {
+            let is_allowed = access
+                .metrics_token
+                .as_ref()
+                .zip(token)
+                .is_some_and(|(expected, token)| expected.matches(token))
+                || self
+                    .authenticate_token(token)
+                    .await
+                    .is_ok_and(|caller| caller.covers(delegation::METRICS));
+            let result = is_allowed
+                .then_some(())
+                .ok_or_else(|| AdminError::forbidden("the metrics token is missing or wrong"));
+            self.limit_guesses(peer, token, result).await?;
         }
         let text = self.metrics.render().map_err(|e| AdminError::internal(e.to_string()))?;
         Ok(response(StatusCode::OK, CONTENT_TYPE, text.into()))

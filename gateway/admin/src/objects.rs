@@ -2,8 +2,7 @@
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, AdminResult, Call};
-use hayloft_common::config::size::parse_duration;
-use hayloft_common::date::read_iso;
+use hayloft_common::config::moment::Moment;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Snapshots};
 use hayloft_common::schema::{BlockEntry, Encryption, ObjectData};
@@ -17,7 +16,6 @@ use hayloft_proto::admin::{
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Admin {
     /// Restores objects to their state at a point in time.
@@ -51,11 +49,12 @@ impl Admin {
     /// Parses a point in time: a date, or a duration before now.
     fn parse_time(&self, text: &str) -> AdminResult<u64> {
         let now_ms = self.monitor.now_ms();
-        let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
-        read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
-            let examples = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
-            AdminError::bad_request(format!("`{text}` is not a date {examples}"))
-        })
+        // A number alone counts seconds.
+        let text = if text.trim().parse::<f64>().is_ok() { &format!("{text}s") } else { text };
+        let moment = Moment::parse(text, now_ms);
+        Ok(moment
+            .map_err(|error| AdminError::bad_request(format!("{error}, or name a snapshot of the bucket")))?
+            .first_ms)
     }
 
     pub(super) async fn stored_bucket(&self, id: BucketId) -> AdminResult<Arc<Bucket>> {

@@ -5,6 +5,7 @@ use super::search::find_one;
 use super::state::AdminCaller;
 use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::schema::AdminTokenRow;
+use hayloft_common::worker::Host as _;
 use hayloft_gateway_data::TokenChange;
 use hayloft_gateway_data::control::confirmations::Item;
 use hayloft_gateway_http::date;
@@ -46,7 +47,27 @@ fn parse_change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
     Ok(TokenChange { name, expires_ms: expiration(text.as_deref(), never_expires)?, scope })
 }
 
+/// The name under which wrong tokens are counted. They share one, because each is also compared with the configured token.
+pub(crate) const ANY_TOKEN: &str = "admin token";
+
 impl Admin {
+    /// Returns the result of checking a token when the client may learn it.
+    pub(crate) async fn limit_guesses<T>(
+        &self,
+        peer: &str,
+        token: Option<&str>,
+        result: AdminResult<T>,
+    ) -> AdminResult<T> {
+        if token.is_some() {
+            let admitted =
+                self.gateway.guesses.admit(self.gateway.env(), peer, ANY_TOKEN, result.is_ok()).await;
+            admitted.map_err(|error| {
+                AdminError::new(http::StatusCode::TOO_MANY_REQUESTS, "SlowDown", error.to_string())
+            })?;
+        }
+        result
+    }
+
     pub(crate) async fn authenticate_token(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
         let invalid_token = || AdminError::forbidden("the admin token is missing or wrong");
         let bearer_token = bearer_token.ok_or_else(invalid_token)?;

@@ -176,11 +176,12 @@ impl<A: Api> Pipeline<A> {
             host: &head.host,
         };
         let now_secs = self.env.wall_millis() / 1000;
-        let caller = match preauthenticated {
-            Some(Preauthenticated(caller)) => caller,
-            None => auth::authenticate(&self.auth, now_secs, signed, self.gateway.as_ref())
-                .await
-                .map_err(PipelineError::from)?,
+        let caller = if let Some(Preauthenticated(caller)) = preauthenticated {
+            caller
+        } else {
+            let attempt = auth::Attempt::new(&self.gateway);
+            let result = auth::authenticate(&self.auth, now_secs, signed, &attempt).await;
+            attempt.finish(&info.peer, result).await.map_err(PipelineError::from)?
         };
         access_log::annotate(|request| {
             request.access_key = caller.key.as_ref().map(|key| key.id.to_string());

@@ -85,7 +85,9 @@ impl<H: Handler> WithSts<H> {
             host: &host,
         };
         let now_secs = self.env.wall_millis() / 1000;
-        let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
+        let attempt = auth::Attempt::new(&self.gateway);
+        let caller =
+            attempt.finish(&info.peer, auth::authenticate(&self.auth, now_secs, head, &attempt).await).await;
         let Caller { key, session, auth_source, .. } = caller.map_err(PipelineError::from)?;
         let key = key.ok_or_else(|| S3Error::from(PipelineError::Auth(auth::AuthError::Anonymous)))?;
         access_log::annotate(|request| request.access_key = Some(key.id.to_string()));

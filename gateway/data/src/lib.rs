@@ -79,6 +79,7 @@ use crate::rows::Rows;
 use crate::store::Store;
 pub use hayloft_common::cas::IdempotencyToken;
 use hayloft_common::env::Env;
+use hayloft_common::guesses::GuessLimiter;
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::worker::{Host, Workers};
 use std::sync::Arc;
@@ -92,6 +93,8 @@ pub struct Gateway {
     pub events: Events,
     pub feed: Arc<Feed>,
     pub leases: held_leases::HeldLeases,
+    /// Shared by all ports.
+    pub guesses: GuessLimiter,
     memory: Arc<Memory>,
     env: Env,
     workers: Workers,
@@ -162,7 +165,19 @@ impl Gateway {
         let objects = Objects::new(rows, blocks, control.clone());
         let overlay = Overlay::new(env.clone(), objects.clone(), control.clone(), items.clone());
         let (workers, leases) = (Workers::default(), held_leases::HeldLeases::new());
-        Arc::new(Self { control, objects, overlay, items, events, feed, leases, memory, env, workers })
+        Arc::new(Self {
+            control,
+            objects,
+            overlay,
+            items,
+            events,
+            feed,
+            leases,
+            guesses: GuessLimiter::default(),
+            memory,
+            env,
+            workers,
+        })
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds none.

@@ -196,9 +196,12 @@ impl Server {
         let connections = TaskTracker::new();
         // Aborts the remaining connections after the grace period.
         let kill = CancellationToken::new();
-        loop {
+        // A flood must not keep a stopping port open.
+        let mut accepted_late = 0;
+        while accepted_late < *max_connections {
+            accepted_late += usize::from(stop.is_cancelled());
             let accepted = tokio::select! {
-                biased; // Closing the port resets the connections in its queue, so they come first. The queue empties faster than it fills.
+                biased; // Closing the port resets the connections in its queue, so they come first.
                 accepted = next_connection(listener.as_ref(), &limiter) => accepted,
                 () = stop.cancelled() => break,
             };

@@ -11,7 +11,6 @@ use rustls::server::{ResolvesServerCert, WantsServerCert};
 use rustls::{ConfigBuilder, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,7 +166,7 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
     env.run_blocking(move || {
         let certificate = read_file(&files.certificate)?;
         let key = read_file(&files.key)?;
-        if is_world_readable(&files.key) {
+        if hayloft_common::config::check_private(&files.key).is_err() {
             let key = files.key.display();
             tracing::warn!(%key, "other users can read the TLS private key: run chmod 600 on it, or chmod 640 to keep group access");
         }
@@ -178,10 +177,6 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
     })
     .await
     .map_err(|_| TlsError::Stopping)?
-}
-
-fn is_world_readable(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o004 != 0)
 }
 
 /// When a certificate in DER expires, in seconds since the Unix epoch.

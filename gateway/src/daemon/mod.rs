@@ -4,7 +4,9 @@
 //! the operating system's, and waits for the signal to stop.
 
 mod gauges;
+mod ports;
 
+use self::ports::Ports;
 use crate::admin::console::{AdminWithConsole, Console, Setup};
 use crate::admin::health::Monitor;
 use crate::admin::layout_changes::LayoutManager;
@@ -21,10 +23,8 @@ use crate::credentials::{self, Credentials};
 use crate::data::Gateway;
 use crate::data::store::cluster::ClusterStore;
 use crate::data::store::reachable::ReachableStore;
-use crate::http::access_log::AccessLog;
 use crate::http::acme::{Acme, AcmeError};
-use crate::http::observe::{Finished, Observer, Traffic};
-use crate::http::server::{Handler, Server, ServerConfig};
+use crate::http::observe::Traffic;
 use crate::http::tls::{Tls, TlsFiles};
 use crate::jobs::certificates::ClusterCertificates;
 use crate::jobs::delivery::{self, Delivery};
@@ -33,16 +33,14 @@ use crate::jobs::reseal::Resealer;
 use crate::jobs::{event_log, lease, lifecycle, migration, snapshots};
 use crate::limits::DomainConfig;
 use crate::remote::s3_client::S3Connector;
-use anyhow::Context as _;
 use arc_swap::ArcSwap;
-use hayloft_common::config::{GatewayConfig, LimitsConfig, Peer};
+use hayloft_common::config::{GatewayConfig, Peer};
 use hayloft_common::env::{Clock, Env, advise_on_tcp};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
-use hayloft_common::network::Network;
 use hayloft_common::service;
 use hayloft_common::stamp::HybridClock;
-use hayloft_common::telemetry::metric::{ApiMetrics, IgnoredMetrics, Metrics, RpcMetrics};
+use hayloft_common::telemetry::metric::{IgnoredMetrics, Metrics, RpcMetrics};
 use hayloft_common::worker;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::limits::Limits;
@@ -55,11 +53,10 @@ use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 /// The poll interval for the certificate files.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
@@ -163,96 +160,6 @@ impl Clock for ClusterClock {
     }
 }
 
-/// Requests on these ports do not count as client traffic, so they do not throttle background work.
-const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
-
-/// Records a port's requests in the metrics.
-struct MetricsObserver(ApiMetrics, Arc<Traffic>);
-
-impl Observer for MetricsObserver {
-    fn finished(&self, request: &Finished) {
-        self.0.observe(request.endpoint, request.status, request.latency.as_secs_f64());
-        self.0.observe_bytes(request.bytes_received, request.bytes_sent);
-        if !OPERATOR_PORTS.contains(&request.api) {
-            self.1.add(request);
-        }
-    }
-}
-
-fn server_config(api: &'static str, limits: &LimitsConfig, proxies: &[Network]) -> ServerConfig {
-    ServerConfig {
-        max_connections: limits.max_connections,
-        max_per_address: (limits.max_connections / 4).max(1),
-        proxies: proxies.to_owned(),
-        max_requests: limits.max_concurrent_requests,
-        max_header_bytes: limits.max_header_size,
-        header_timeout: limits.header_timeout,
-        idle_timeout: limits.idle_timeout,
-        stall_timeout: limits.body_timeout,
-        ..ServerConfig::new(api)
-    }
-}
-
-/// The ports of a gateway and what they need to stop.
-struct Ports {
-    env: Env,
-    limits: LimitsConfig,
-    proxies: Vec<Network>,
-    metrics: Arc<Metrics>,
-    traffic: Arc<Traffic>,
-    announcer: Arc<Announcer>,
-    access_log: Option<Arc<AccessLog>>,
-    is_draining: Arc<AtomicBool>,
-    stop: CancellationToken,
-    running: TaskTracker,
-    /// The admin port closes last, so that `/health/live` answers while requests finish.
-    admin_stop: CancellationToken,
-    admin_running: TaskTracker,
-}
-
-impl Ports {
-    async fn open(
-        &self,
-        api: &'static str,
-        addr: &str,
-        tls: Option<Arc<Tls>>,
-        handler: Arc<dyn Handler>,
-        extra_connections: usize,
-    ) -> anyhow::Result<String> {
-        let metrics = ApiMetrics::new(&self.metrics, api)?;
-        if !OPERATOR_PORTS.contains(&api) {
-            self.announcer.add_traffic_source(metrics.clone());
-        }
-        let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
-        let mut config = server_config(api, &self.limits, &self.proxies);
-        config.access_log.clone_from(&self.access_log);
-        config.is_draining = self.is_draining.clone();
-        config.max_connections += extra_connections;
-        // Raise the per-address limit too, because one application often holds many long polls.
-        config.max_per_address += extra_connections;
-        let server = Server::bind(self.env.clone(), addr, config, tls, handler, observer);
-        let server =
-            server.await.with_context(|| format!("cannot listen on {addr} ({api} api_bind_addr)"))?;
-        let local = server.local_addr();
-        let (stop, running) = if api == "admin" {
-            (&self.admin_stop, &self.admin_running)
-        } else {
-            (&self.stop, &self.running)
-        };
-        self.env.spawn("http port", running.track_future(server.run(stop.clone())));
-        Ok(local)
-    }
-
-    /// Returns when the running requests have finished.
-    async fn close(&self) {
-        for (stop, running) in [(&self.stop, &self.running), (&self.admin_stop, &self.admin_running)] {
-            stop.cancel();
-            running.close();
-            running.wait().await;
-        }
-    }
-}
-
 /// Runs a gateway until `stop`, and applies configuration reloads. The admin and console ports open at once; the client ports open
 /// only when `release` completes.
 pub async fn run(
@@ -282,20 +189,7 @@ pub async fn run(
     let announcer = Announcer::new(core.env.clone(), core.membership.clone(), zone, s3_addr);
     announcer.bandwidth.export(&metrics)?;
     announcer.bandwidth.follow(bandwidth_file).await;
-    let ports = Ports {
-        env: env.clone(),
-        limits: config.limits.clone(),
-        proxies: config.trusted_proxies(),
-        metrics: metrics.clone(),
-        traffic: core.traffic.clone(),
-        announcer,
-        access_log: open_access_log(config, &env)?,
-        is_draining: Arc::default(),
-        stop: CancellationToken::new(),
-        running: TaskTracker::new(),
-        admin_stop: CancellationToken::new(),
-        admin_running: TaskTracker::new(),
-    };
+    let ports = Ports::new(config, &env, metrics.clone(), core.traffic.clone(), announcer)?;
     let announcing = ports.stop.clone().run_until_cancelled_owned(ports.announcer.clone().run());
     env.spawn("announce the gateway", async move { _ = announcing.await });
     let mut acme = open_acme(config, &core).await?;
@@ -414,12 +308,6 @@ async fn open_k2v_and_web(
         tracing::info!(addr, tls = secure, "website port is open");
     }
     Ok(())
-}
-
-fn open_access_log(config: &GatewayConfig, env: &Env) -> anyhow::Result<Option<Arc<AccessLog>>> {
-    let Some(path) = &config.access_log else { return Ok(None) };
-    let log = AccessLog::start(env, path.clone());
-    log.map(Some).with_context(|| format!("cannot write {} (access_log)", path.display()))
 }
 
 fn start_watchdog(env: &Env) {

@@ -9,12 +9,12 @@ use super::clients::{Failure, SimContext};
 use super::content::{CONTENT_HEADER, ContentSpec};
 use super::world::RunningGateway;
 use bytes::Bytes;
-use hayloft_common::schema::Permissions;
+use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::api::auth::AuthConfig;
 use hayloft_gateway::api::k2v::K2vApi;
 use hayloft_gateway::api::s3::unknown::UnknownNameHandler;
 use hayloft_gateway::api::s3::{Polls, S3Api, S3Config};
-use hayloft_gateway::data::NewKey;
+use hayloft_gateway::data::{DomainError, NewKey};
 use hayloft_gateway::http::server::Handler;
 use hayloft_loadtest_core::check;
 use hayloft_loadtest_core::history::{History, Outcome, State};
@@ -24,6 +24,7 @@ use rand::RngExt as _;
 use std::time::Duration;
 
 const BUCKET: &str = "through-api";
+const ROTATED_KEY: &str = "rotated";
 const REGION: &str = "simulated";
 const HOST: &str = "storage.example.org";
 /// The approximate number of requests in a round, and for each key.
@@ -37,6 +38,8 @@ pub(super) struct ApiClient {
     requests: u32,
     /// The acknowledged K2V items. Each has its number as its sort key and value.
     items: Vec<u32>,
+    /// The secrets that were sent for [`ROTATED_KEY`], and whether each was acknowledged.
+    secrets: Vec<(String, bool)>,
 }
 
 #[expect(clippy::default_trait_access, reason = "the type of the stop signal is no dependency of this crate")]
@@ -60,6 +63,10 @@ impl ApiClient {
             let key = control.create_key(NewKey::default()).await?;
             control.allow(bucket, &key.id, Permissions::ALL).await?;
             control.set_offline_reads(bucket, has_offline_reads).await?;
+            match control.import_key(KeyId(ROTATED_KEY.into()), "first".into(), NewKey::default()).await {
+                Ok(_) | Err(DomainError::KeyExists { .. }) => {}
+                Err(error) => return Err(error),
+            }
             Ok(Credentials::new(REGION, &key.id.0, &key.secret))
         });
         Ok(Self {
@@ -68,6 +75,7 @@ impl ApiClient {
             history: History::new(),
             requests: 0,
             items: Vec::new(),
+            secrets: vec![("first".into(), true)],
         })
     }
 
@@ -164,6 +172,17 @@ impl ApiClient {
         self.send(gateway, "k2v", request.header(header::ACCEPT, "application/octet-stream"), body).await
     }
 
+    async fn replace_secret(&mut self, gateway: usize, secret: String) {
+        let (id, sent) = (KeyId(ROTATED_KEY.into()), secret.clone());
+        let replaced = self
+            .ctx
+            .call(gateway, |daemon| async move { daemon.gateway.control.replace_secret(&id, sent).await });
+        let is_acknowledged = replaced.await.is_ok();
+        // An unanswered replacement may still take effect.
+        self.secrets.retain(|(_, was_acknowledged)| !(is_acknowledged && *was_acknowledged));
+        self.secrets.push((secret, is_acknowledged));
+    }
+
     pub(super) async fn run(&mut self, until: Duration) {
         let world = self.ctx.world.clone();
         let (random, pause) = (&mut world.rng("api"), until.saturating_sub(world.log.now()) / REQUESTS);
@@ -178,6 +197,7 @@ impl ApiClient {
                 5 => self
                     .items
                     .extend(self.item(gateway, Method::PUT, self.requests).await.map(|_| self.requests)),
+                6 => self.replace_secret(gateway, random.random::<u64>().to_string()).await,
                 _ => drop(self.read(gateway, &format!("api{}", random.random_range(0..=newest))).await),
             }
             tokio::time::sleep(pause).await;
@@ -189,6 +209,17 @@ impl ApiClient {
             if !self.read(0, key).await {
                 self.ctx.world.fail_run(format!("S3 cannot read [{key}] on a quiescent cluster"));
             }
+        }
+        let key = self
+            .ctx
+            .call(
+                0,
+                |daemon| async move { daemon.gateway.control.key_info(&KeyId(ROTATED_KEY.into())).await },
+            )
+            .await;
+        if !key.is_ok_and(|key| self.secrets.iter().any(|(secret, _)| *secret == key.secret)) {
+            self.ctx
+                .record_violation(ROTATED_KEY, "the access key lacks its last acknowledged secret".into());
         }
         for &number in &self.items {
             let response = self.item(0, Method::GET, number).await;

@@ -35,6 +35,9 @@ pub struct RosterInfo {
     pub registrar: Option<RegistrarInfo>,
     /// The known nodes and running gateways that are not in the roster. Retiring the secret would cut them off.
     pub using_secret: Vec<SecretUser>,
+    /// A secret from which the servers in `HAYLOFT_MEMBERS` derive their join tokens. Only with `showMemberSalt`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member_salt: Option<String>,
 }
 
 /// A machine in the roster.

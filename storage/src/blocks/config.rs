@@ -64,6 +64,8 @@ pub struct BlockConfig {
     pub space_limit: Arc<SpaceLimit>,
     /// Longest envelope accepted.
     pub max_stored: usize,
+    /// How many segment files of each disk are kept open.
+    pub open_segments: usize,
     pub reads_per_disk: usize,
     pub writes_per_disk: usize,
     /// The maximum bytes waiting to be written to one disk.
@@ -81,6 +83,7 @@ impl Default for BlockConfig {
             disk_reserve: limits::DEFAULT_DISK_RESERVE,
             space_limit: Arc::default(),
             max_stored: limits::MAX_STORED_BLOCK,
+            open_segments: limits::OPEN_SEGMENTS_PER_DISK,
             reads_per_disk: limits::DEFAULT_READS_PER_DISK,
             writes_per_disk: limits::DEFAULT_WRITES_PER_DISK,
             write_queue: limits::DEFAULT_WRITE_QUEUE,

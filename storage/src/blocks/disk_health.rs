@@ -12,6 +12,7 @@
 //! can be reopened with a new monitor. No state is fatal to the daemon: the blocks of a failed disk are reported as unreadable and
 //! fetched again from other nodes.
 
+use hayloft_common::process::is_shortage;
 use serde::Serialize;
 use std::fmt;
 use std::io;
@@ -185,6 +186,11 @@ impl Monitor {
                 Some(Health::Full)
             }
             Event::Space { .. } => Some(Health::Healthy),
+            Event::ReadFailed(error) | Event::WriteFailed(error) if is_shortage(error) => None,
+            // A directory that could not be opened was not synced at all. A sync that runs out of memory may have dropped data.
+            Event::SyncFailed(error) if is_shortage(error) && error.kind() != io::ErrorKind::OutOfMemory => {
+                None
+            }
             Event::ReadSucceeded => {
                 self.read_errors = 0;
                 None
@@ -224,8 +230,7 @@ impl Monitor {
     }
 }
 
-/// Whether a write error indicates a disk fault. Other errors come from the host (too many open files, out of memory) or have an unknown cause, and
-/// may be transient.
+/// Whether a write error indicates a disk fault. Other errors have an unknown cause, and may be transient.
 fn is_disk_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     // An error without an errno comes from a test or a library, not from the operating system.
@@ -256,19 +261,27 @@ mod tests {
     }
 
     #[test]
+    fn a_shortage_of_descriptors_is_never_the_fault_of_a_disk() {
+        let (mut monitor, error) = (Monitor::new(false), rustix::io::Errno::MFILE.into());
+        for event in [Event::ReadFailed, Event::WriteFailed, Event::SyncFailed] {
+            assert!((0..1000).all(|_| monitor.apply(event(&error)).is_none()));
+        }
+    }
+
+    #[test]
     fn only_repeated_unexplained_write_errors_make_a_disk_read_only() {
-        let too_many_files = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
+        let unexplained = io::Error::from_raw_os_error(rustix::io::Errno::INVAL.raw_os_error());
         let io_error = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
         let mut monitor = Monitor::new(false);
         for _ in 1..MAX_UNEXPLAINED_WRITE_ERRORS {
-            assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
+            assert_eq!(monitor.apply(Event::WriteFailed(&unexplained)), None);
         }
         monitor.apply(Event::WriteSucceeded);
-        assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
+        assert_eq!(monitor.apply(Event::WriteFailed(&unexplained)), None);
         assert_eq!(monitor.apply(Event::WriteFailed(&io_error)).unwrap().label(), "read-only");
         let mut monitor = Monitor::new(false);
         let last = (0..MAX_UNEXPLAINED_WRITE_ERRORS)
-            .filter_map(|_| monitor.apply(Event::WriteFailed(&too_many_files)))
+            .filter_map(|_| monitor.apply(Event::WriteFailed(&unexplained)))
             .last();
         assert_eq!(last.unwrap().label(), "read-only");
     }

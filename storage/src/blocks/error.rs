@@ -5,6 +5,7 @@ use super::index::DiskId;
 use hayloft_common::block::EnvelopeError;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
+use hayloft_common::process::is_shortage;
 use std::io;
 
 /// Why a block could not be put, read or deleted.
@@ -16,8 +17,8 @@ pub enum BlockError {
     /// Invalid request: the block exceeds the size limit.
     #[error("block of {len} bytes rejected: the limit is {max}")]
     TooLarge { len: usize, max: usize },
-    /// Too many puts wait for this disk; try again later or elsewhere.
-    #[error("{disk}: the write queue is full")]
+    /// Too many puts wait for this disk, or the process has a shortage; try again later or elsewhere.
+    #[error("{disk}: the write queue is full, or the node has run out of open files or memory")]
     Busy { disk: String },
     #[error(
         "no space: all writable data disks are full, or the host's limit is reached; see `hayloft status`"
@@ -45,6 +46,9 @@ pub enum BlockError {
 
 impl BlockError {
     pub(super) fn io(disk: &str, action: &'static str, error: &io::Error) -> Self {
+        if is_shortage(error) {
+            return Self::Busy { disk: disk.to_owned() };
+        }
         Self::Io { disk: disk.to_owned(), action, kind: error.kind(), error: error.to_string() }
     }
 
@@ -76,7 +80,8 @@ pub enum OpenError {
     ForeignCluster { disk: String, found: ClusterId, expected: ClusterId },
     #[error(
         "{disk} belongs to node {found}, but this is node {expected}: check data_dir and metadata_dir; if that node is permanently \
-         gone, run `hayloft storage accept-disk` to use its blocks here"
+         gone, run `hayloft storage accept-disk {}` to use its blocks here",
+        hayloft_common::text::shell_word(disk)
     )]
     ForeignNode { disk: String, found: NodeId, expected: NodeId },
     #[error("cannot read or write the marker file of {disk}: {reason}")]

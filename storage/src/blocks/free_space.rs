@@ -33,6 +33,13 @@ impl BlockStore {
         self.volume_of(disk).map_or((None, 0), |volume| (volume.file_system, volume.free_bytes.load(Relaxed)))
     }
 
+    /// The devices below the readable disks. Empty if those of any disk are unknown.
+    pub(crate) fn devices(&self) -> Vec<String> {
+        let volumes = self.readable_disks().into_iter().filter_map(|disk| self.volume_of(disk).ok());
+        let devices: Vec<_> = volumes.map(|volume| volume.devices.clone()).collect();
+        if devices.iter().any(Vec::is_empty) { Vec::new() } else { devices.concat() }
+    }
+
     /// The bytes that new data may use on this disk and within the host's limit, as of the last check.
     pub(crate) fn allowance(&self, disk: DiskId) -> u64 {
         let on_disk = self.volume_of(disk).map_or(0, |volume| volume.available());

@@ -45,16 +45,10 @@ pub(super) enum MarkerFault {
     Refused(#[from] OpenError),
     /// The disk is faulty or missing. The daemon starts without it.
     #[error("{0}")]
-    Failed(String),
+    Failed(#[from] io::Error),
     /// The marker exists but is corrupt.
     #[error("{0}")]
     Damaged(String),
-}
-
-impl From<io::Error> for MarkerFault {
-    fn from(error: io::Error) -> Self {
-        Self::Failed(error.to_string())
-    }
 }
 
 impl Marker {
@@ -97,7 +91,7 @@ impl MarkerFault {
     fn into_open_error(self, disk: &dyn Disk) -> OpenError {
         match self {
             Self::Refused(error) => error,
-            Self::Failed(reason) | Self::Damaged(reason) => OpenError::NoMarker { disk: disk.name(), reason },
+            other => OpenError::NoMarker { disk: disk.name(), reason: other.to_string() },
         }
     }
 }
@@ -198,10 +192,14 @@ pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result
     write(disk, identity, id)
 }
 
+/// Makes an empty directory a new disk of this node, whichever disk was at its path before.
+pub(crate) fn initialize(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), OpenError> {
+    create(disk, identity, id).map_err(|error| error.into_open_error(disk))
+}
+
 /// Writes the marker, replacing any existing one.
 pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
-    let text = serde_json::to_vec_pretty(&Marker::new(identity, id))
-        .map_err(|e| MarkerFault::Failed(e.to_string()))?;
+    let text = serde_json::to_vec_pretty(&Marker::new(identity, id)).map_err(io::Error::other)?;
     if disk.exists(MARKER_TMP)? {
         disk.remove(MARKER_TMP)?;
     }
@@ -232,11 +230,12 @@ pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails unless the directory is empty, apart from `lost+found`, a metadata mirror and the leftovers of an interrupted `create`.
+/// Fails unless the directory is empty, apart from a metadata mirror and the leftovers of an interrupted `create`.
 fn require_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {
-            "lost+found" | MARKER_TMP | TMP => {}
+            MARKER_TMP | TMP => {}
+            name if hayloft_common::file::is_foreign(name) => {}
             "recovery" if entry.is_dir => {}
             SEGMENTS | BLOCKS if entry.is_dir => {
                 if let Some(entry) = first_file(disk, &entry.name)? {

@@ -45,6 +45,7 @@ pub use hayloft_common::id::Identity;
 pub use index::{
     BlockIndex, DiskAddress, DiskId, IndexObserver, Location, LocationError, MemoryIndex, RetainedCopy,
 };
+pub(crate) use marker::initialize;
 pub use marker::{MARKER, adopt, inspect, move_to_cluster, owner};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use space_limit::SpaceLimit;

@@ -89,7 +89,7 @@ struct SyncTickets {
     last_ticket: u64,
     last_synced: u64,
     syncing: bool,
-    failed: Option<(io::ErrorKind, String)>,
+    failed: Option<io::Error>,
 }
 
 impl DirSync {
@@ -101,8 +101,11 @@ impl DirSync {
         let ticket = tickets.last_ticket;
         let result = loop {
             let tickets = by_directory.entry(dir.to_owned()).or_default();
-            if let Some((kind, text)) = &tickets.failed {
-                break Err(io::Error::new(*kind, text.clone()));
+            if let Some(error) = &tickets.failed {
+                break Err(error.raw_os_error().map_or_else(
+                    || io::Error::new(error.kind(), error.to_string()),
+                    io::Error::from_raw_os_error,
+                ));
             }
             if tickets.last_synced >= ticket {
                 break Ok(());
@@ -120,7 +123,7 @@ impl DirSync {
             tickets.syncing = false;
             match result {
                 Ok(()) => tickets.last_synced = last_covered,
-                Err(error) => tickets.failed = Some((error.kind(), error.to_string())),
+                Err(error) => tickets.failed = Some(error),
             }
             self.finished.notify_all();
         };

@@ -15,7 +15,6 @@ use super::usage::Usage;
 use super::{BlockConfig, Purpose};
 use crate::budget::Budget;
 use crate::disk::{Access, Disk, DiskFile};
-use crate::limits::OPEN_SEGMENTS_PER_DISK;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::Identity;
@@ -57,6 +56,7 @@ pub(super) struct Volume {
     identity: Identity,
     /// The file system that the directory was on when it was opened.
     pub(super) file_system: Option<u64>,
+    pub(super) devices: Vec<String>,
     /// Whether a disk check is running, and how many more have fallen due meanwhile.
     pub(super) is_checking: AtomicBool,
     pub(super) missed_checks: AtomicU32,
@@ -133,6 +133,7 @@ impl Volume {
             read_only,
             identity,
             file_system,
+            devices: disk.devices(),
             is_checking: AtomicBool::new(false),
             missed_checks: AtomicU32::new(0),
             reopen_attempts: AtomicU32::new(0),
@@ -142,7 +143,7 @@ impl Volume {
             monitor: Mutex::new(monitor),
             usage: Mutex::new(usage),
             segments: Mutex::new(LruCache::new(
-                NonZeroUsize::new(OPEN_SEGMENTS_PER_DISK).unwrap_or(NonZeroUsize::MIN),
+                NonZeroUsize::new(config.open_segments).unwrap_or(NonZeroUsize::MIN),
             )),
             queue: Mutex::default(),
             packer: Mutex::new(packer),
@@ -214,7 +215,7 @@ impl Volume {
                     return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
             }
-            Err(MarkerFault::Failed(reason)) => return Err(io::Error::other(reason)),
+            Err(MarkerFault::Failed(error)) => return Err(error),
             Err(MarkerFault::Refused(error)) => return Ok(Some(error.to_string())),
         }
         for dir in [SEGMENTS, BLOCKS, TMP] {
@@ -572,7 +573,7 @@ pub(super) fn identify(
 ) -> Result<DiskProbe, super::error::OpenError> {
     let marked = marker::read(disk, identity).and_then(|found| match (found, id_if_new) {
         (Some(id), _) => Ok(id),
-        (None, Err(reason)) => Err(MarkerFault::Failed(reason)),
+        (None, Err(reason)) => Err(io::Error::other(reason).into()),
         (None, Ok(id)) => marker::create(disk, identity, id).map(|()| id),
     });
     match marked {
@@ -587,7 +588,7 @@ pub(super) fn identify(
             }
             Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it")))
         }
-        Err(MarkerFault::Failed(reason)) => Ok(DiskProbe::Failed(reason)),
+        Err(MarkerFault::Failed(error)) => Ok(DiskProbe::Failed(error.to_string())),
         Err(MarkerFault::Refused(error)) => Err(error),
     }
 }

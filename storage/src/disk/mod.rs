@@ -11,10 +11,12 @@
 //! successful [`Disk::sync_dir`] of its directory; a rename replaces its target atomically. Any other change may be lost, reordered or partly
 //! applied.
 
+mod devices;
 mod memory;
 mod preallocation;
 mod real;
 
+pub use devices::Backing;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 
@@ -64,7 +66,7 @@ pub trait Disk: Send + Sync + 'static {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// The entries of a directory, sorted by name.
+    /// The entries of a directory, sorted by name, without those that other programs create.
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>>;
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
@@ -79,6 +81,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Detects the properties of the underlying device. Called whenever the directory is opened, because another device may have been mounted
     /// there.
     fn examine_device(&self) {}
+    /// The names of the devices that hold the directory. Empty if they are unknown.
+    fn devices(&self) -> Vec<String> {
+        vec![self.name()]
+    }
     /// Whether segments should be zero-filled before blocks are written to them.
     fn wants_preallocation(&self) -> bool {
         false

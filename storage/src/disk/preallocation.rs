@@ -3,6 +3,7 @@
 //! Preallocation writes every byte twice. It helps only if syncs cost seeks and data overwrites the zeros in place, which requires a rotating disk
 //! and a file system without copy-on-write. Unidentified devices and file systems count as unsuitable.
 
+use super::devices::{device_number, name_of, whole_disks};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -11,8 +12,6 @@ use std::path::Path;
 const IN_PLACE_FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
 /// Parts of the vendor and model names of emulated SCSI and ATA disks, in lower case.
 const HYPERVISORS: [&str; 7] = ["qemu", "vmware", "vbox", "virtual", "google", "blockvolume", "xen"];
-/// Bounds the walk through stacked devices (LVM on LUKS on RAID on partitions).
-const MAX_DEPTH: u32 = 16;
 
 /// Why preallocation does not suit a directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,34 +35,20 @@ impl From<io::Error> for Unsuitable {
 /// Examines the file system and the devices under `dir`. Reads only sysfs, so it wakes no disk.
 pub(super) fn examine(dir: &Path) -> Result<(), Unsuitable> {
     let file_system = rustix::fs::statfs(dir).map_err(io::Error::from)?.f_type;
-    let device = rustix::fs::stat(dir).map_err(io::Error::from)?.st_dev;
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     // The field's type differs between platforms; the magic numbers have 32 bits.
-    decide(i128::from(file_system) as u32, Path::new(&format!("/sys/dev/block/{major}:{minor}")))
+    decide(i128::from(file_system) as u32, &Path::new("/sys/dev/block").join(device_number(dir)?))
 }
 
 fn decide(file_system: u32, device: &Path) -> Result<(), Unsuitable> {
     if !IN_PLACE_FILE_SYSTEMS.contains(&file_system) {
         return Err(Unsuitable::FileSystem);
     }
-    require_hard_disks(device, MAX_DEPTH)
+    // One SSD in a mirror or a cache is enough to fail, since it would take the double writes.
+    whole_disks(device)?.iter().try_for_each(|disk| require_hard_disk(disk))
 }
 
-/// Succeeds if every disk under the sysfs entry `device` is a physical hard disk. One SSD in a mirror or a cache is enough to
-/// fail, since it would take the double writes.
-fn require_hard_disks(device: &Path, depth: u32) -> Result<(), Unsuitable> {
-    let Some(depth) = depth.checked_sub(1) else {
-        return Err(Unsuitable::Unknown("too many stacked devices".into()));
-    };
-    let mut device = device.canonicalize()?;
-    if device.join("partition").exists() {
-        device.pop();
-    }
-    let members = fs::read_dir(device.join("slaves"))?.collect::<io::Result<Vec<_>>>()?;
-    if !members.is_empty() {
-        return members.iter().try_for_each(|member| require_hard_disks(&member.path(), depth));
-    }
-    let name = device.file_name().unwrap_or_default().to_string_lossy().into_owned();
+fn require_hard_disk(device: &Path) -> Result<(), Unsuitable> {
+    let name = name_of(device);
     if fs::read_to_string(device.join("queue/rotational"))?.trim() != "1" {
         return Err(Unsuitable::Flash(name));
     }

@@ -6,7 +6,7 @@
 //! detected at the first file, and buffered writes are used instead. Some file systems reject the open, others (disk pools such as mergerfs, or ZFS
 //! on a kernel with large pages) only the write.
 
-use super::{Access, Disk, DiskFile, Entry, Space, create_with, preallocation};
+use super::{Access, Backing, Disk, DiskFile, Entry, Space, create_with, preallocation};
 use hayloft_common::config::Preallocate;
 use hayloft_common::file;
 use parking_lot::Mutex;
@@ -206,8 +206,7 @@ impl Disk for RealDisk {
 
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        for entry in fs::read_dir(self.full_path(dir))? {
-            let entry = entry?;
+        for entry in file::list_own(&self.full_path(dir))? {
             let name = entry.file_name().to_string_lossy().into_owned();
             entries.push(Entry { name, is_dir: entry.file_type()?.is_dir() });
         }
@@ -249,6 +248,10 @@ impl Disk for RealDisk {
             let decision = decision.map_or_else(|reason| format!("off: {reason}"), str::to_owned);
             tracing::info!(disk = self.name(), "preallocation (data_preallocate) is {decision}");
         }
+    }
+
+    fn devices(&self) -> Vec<String> {
+        Backing::of(&self.root).into_iter().flat_map(|backing| backing.disks).collect()
     }
 
     fn wants_preallocation(&self) -> bool {

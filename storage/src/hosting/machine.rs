@@ -156,6 +156,7 @@ impl Machine {
             leave_progress,
             recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),
             file_error: applied.file_error,
+            warnings: hayloft_common::warnings::current(),
         })
     }
 }

@@ -21,6 +21,9 @@ pub struct HostStatus {
     pub recovery_points: usize,
     /// Why the hosting file is not applied.
     pub file_error: Option<String>,
+    /// Mistakes in the settings.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// A node's membership and health, ordered from worst to best.

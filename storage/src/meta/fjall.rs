@@ -27,6 +27,7 @@ mod config;
 mod defects;
 mod error;
 mod files;
+mod foreign;
 mod journals;
 mod spin;
 mod upkeep;
@@ -115,11 +116,14 @@ impl FjallEngine {
     /// Opens or creates the directory without checking its owner.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
         let directory_lock = lock_directory(&config.path)?;
+        foreign::move_aside(&config.path)
+            .map_err(io_error("moving another program's files out of the database"))?;
         let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
         let failed = |e| open_error(&config.path, e);
         spin::prevent();
         let db = Database::builder(&config.path)
             .cache_size(config.cache_bytes)
+            .max_cached_files(Some(config.open_files))
             .max_journaling_size(config.journal_bytes.max(MIN_JOURNAL))
             .worker_threads(config.workers.max(1))
             .open()

@@ -134,7 +134,13 @@ impl Service {
         let workers = WorkerInfo::list(&self.background.workers, self.node.env.now());
         let failing_workers = WorkerInfo::failing(&workers).map(str::to_owned).collect();
         reply(&NodeReport {
-            evidence: Some(Evidence { is_current, failing_workers, ..self.background.recovery.incidents() }),
+            evidence: Some(Evidence {
+                is_current,
+                failing_workers,
+                warnings: hayloft_common::warnings::current(),
+                devices: self.node.blocks.store.devices(),
+                ..self.background.recovery.incidents()
+            }),
             hosting,
             space: Some(space),
             status,

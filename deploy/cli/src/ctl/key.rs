@@ -184,12 +184,16 @@ async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
 
 /// The first line of standard input.
 fn read_secret() -> anyhow::Result<String> {
-    let mut line = String::new();
-    if std::io::stdin().is_terminal() {
+    use std::io::BufRead as _;
+    let (mut input, mut line) = (std::io::stdin().lock(), Vec::new());
+    if input.is_terminal() {
         eprintln!("Secret of the key:");
     }
-    std::io::stdin().read_line(&mut line).context("cannot read the secret from standard input")?;
-    let secret = line.trim_start_matches('\u{feff}').trim();
+    input.read_until(b'\n', &mut line)?;
+    // In little-endian UTF-16, the line feed has a second byte.
+    line.extend((line.contains(&0) && line.len() % 2 == 1).then_some(0));
+    let line = hayloft_common::text::read(&line[..]).context("cannot read the secret from standard input")?;
+    let secret = line.trim();
     anyhow::ensure!(!secret.is_empty(), "no secret was given: pass it on standard input");
     Ok(secret.to_owned())
 }

@@ -117,12 +117,15 @@ impl Connection {
         let is_local =
             self.admin_url.is_none() && self.cluster.is_none() && variable("HAYLOFT_ADMIN_URL").is_none();
         if is_local {
-            let server = local::server_dir();
-            let dir = server.as_deref().unwrap_or(Path::new("/"));
-            self.instance.check_exists(dir)?;
-            if server.is_some() || uses_named_instance {
-                local::await_start(dir);
-                return server_client(dir, &self.instance, token.as_ref());
+            let (root, files) = (local::root(None), local::config_files(None, &self.instance)?);
+            // A user who cannot read the package's files may still have a token for the default address.
+            let has_gateway = || {
+                files[1].exists()
+                    && GatewayConfig::load(&files[1]).is_ok_and(|config| config.admin.admin_token().is_some())
+            };
+            if root != Path::new("/") || uses_named_instance || has_gateway() {
+                local::await_start(&root);
+                return server_client(&root, files, token.as_ref());
             }
         }
         let local_token = || match self.instance.name() {
@@ -172,12 +175,15 @@ impl Connection {
 
 /// Creates a client from the configuration files under `dir`. It connects to the local gateway, or to the storage node if the machine has
 /// no gateway.
-fn server_client(dir: &Path, instance: &Instance, token: Option<&Secret>) -> anyhow::Result<Client> {
+fn server_client(
+    dir: &Path,
+    [storage, gateway]: [PathBuf; 2],
+    token: Option<&Secret>,
+) -> anyhow::Result<Client> {
     let url = |bind: Option<&str>| {
         bind.map(|bind| format!("http://{}", local::local_dial_addr(bind)))
             .context("the server has no admin port: set admin.api_bind_addr")
     };
-    let [storage, gateway] = instance.config_files(dir);
     let unreadable =
         || format!("cannot read {}: run this command as the server's user, or with sudo", gateway.display());
     if gateway.try_exists().with_context(unreadable)? {

@@ -1,6 +1,5 @@
 //! `hayloft target`: the webhooks and S3 stores to which gateways send notifications, alerts and replicas.
 
-use super::document;
 use super::find::{confirm, find_exact_bucket};
 use super::origin::certificates;
 use super::report::{Report, fields, warn};
@@ -8,14 +7,13 @@ use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand};
-use hayloft_common::config::{SecretError, read_secret_file};
+use hayloft_common::config::read_secret_file;
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
     BucketFeed, Endpoint, FeedEvent, SkipFeedEvents, SkippedEvents, TargetBucket, TargetInfo, TargetKind,
     TargetSettings, TargetTest, TestTarget, WebhookFormat,
 };
 use serde_json::{Value, json};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The environment variable with the S3 store's secret key. `hayloft bucket export` reads it too.
@@ -172,20 +170,9 @@ pub struct Removals {
     no_storage_class: bool,
 }
 
-/// Reads a secret file, stripping the BOM and line ending. Also accepts UTF-16, which Windows PowerShell writes.
 fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let text = match read_secret_file(path, false) {
-        Err(SecretError::Read { source, .. }) if source.kind() == ErrorKind::InvalidData => {
-            document::read(&format!("@{}", path.display()))?.trim().to_owned()
-        }
-        // Drop the source chain: the message already includes the cause, which would otherwise be printed twice.
-        Err(error @ SecretError::Read { .. }) => anyhow::bail!("{error}"),
-        Err(SecretError::WorldReadable { mode, .. }) => anyhow::bail!(
-            "{0} holds a secret but other users of this machine can read it (mode {mode:04o}): run `chmod 600 {0}`",
-            path.display()
-        ),
-        result => result?,
-    };
+    // The message already includes its cause, which would otherwise be printed twice.
+    let text = read_secret_file(path, false).map_err(|error| anyhow::anyhow!("{error}"))?;
     anyhow::ensure!(
         !text.contains(char::is_control),
         "{} must hold the secret alone, on one line",

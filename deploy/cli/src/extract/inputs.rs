@@ -136,6 +136,7 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         return io::copy(&mut File::options().read(true).open(from)?, &mut File::create_new(to)?).map(drop);
     }
     fs::create_dir(to)?;
-    fs::read_dir(from)?
-        .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
+    hayloft_common::file::list_own(from)?
+        .iter()
+        .try_for_each(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())))
 }

@@ -19,6 +19,7 @@ use crate::recovery_key;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bucket::TargetBucket;
 use files::Files;
+use hayloft_common::config::moment::Moment;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_storage::extract::{
@@ -39,6 +40,7 @@ const MIN_ID_PREFIX_LEN: usize = 8;
 
 /// Runs the command. Blocks its thread, which must not belong to a runtime.
 pub fn run(options: &Options, connection: &Connection) -> anyhow::Result<ExitCode> {
+    hayloft_common::process::raise_open_file_limit();
     let runtime = Runtime::new()?;
     let mut output = Output::new(runtime.block_on(async { Env::real() }), connection.json.is_some());
     let result = execute(options, connection, runtime.handle(), &mut output);
@@ -170,9 +172,10 @@ fn parse_when(text: &str, sources: &Sources, env: &Env) -> anyhow::Result<When> 
     if let [state] = matching[..] {
         return Ok(When::States(vec![state.id]));
     }
-    options::parse_time(text, env.wall_millis()).map(When::AsOf).with_context(|| {
-        format!("--as-of {text:?} is neither a time nor the ID of a recovery point on these disks: write 2030-01-31, \"2030-01-31 14:05\", yesterday or \"2d ago\"")
-    })
+    let moment = Moment::parse(text, env.wall_millis())
+        .context("--as-of is neither a time nor the ID of a recovery point on these disks")?;
+    // Rounding up lets a truncated timestamp select the recovery point that it was copied from.
+    Ok(When::AsOf(moment.last_ms))
 }
 
 /// Finds a bucket by ID, global alias or local alias, in that order. The returned bucket's name is set to `name`.

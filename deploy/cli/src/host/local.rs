@@ -32,15 +32,7 @@ pub(crate) fn config_files(location: &ConfigLocation, instance: &Instance) -> an
     if let Some(path) = &location.config {
         return Ok([path.clone(), path.clone()]);
     }
-    let is_default = location.prefix.is_none() && instance.name().is_none();
-    let from_env = |variable| std::env::var_os(variable).filter(|path| is_default && !path.is_empty());
-    let (storage, gateway) = (from_env("HAYLOFT_STORAGE_CONFIG"), from_env("HAYLOFT_GATEWAY_CONFIG"));
-    let prefix = location.prefix.clone().or_else(crate::local::server_dir).unwrap_or_else(|| "/".into());
-    if storage.is_none() && gateway.is_none() {
-        instance.check_exists(&prefix)?;
-    }
-    let [default_storage, default_gateway] = instance.config_files(&prefix);
-    Ok([storage.map_or(default_storage, PathBuf::from), gateway.map_or(default_gateway, PathBuf::from)])
+    Ok(crate::local::config_files(location.prefix.as_deref(), instance)?)
 }
 
 /// Reads `path` from a daemon's admin port, with its metrics token.

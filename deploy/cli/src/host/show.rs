@@ -64,8 +64,10 @@ pub(super) fn status(status: &HostStatus) -> String {
         }
         _ => leave(status),
     };
+    let warnings =
+        status.warnings.iter().map(|text| ["Warning: ", &printable(text), "\n"].concat()).collect::<String>();
     format!(
-        "{summary}\n{disks}{}\n{}\n{footer}",
+        "{summary}{warnings}\n{disks}{}\n{}\n{footer}",
         account(status),
         connections.or_if_empty("No other member is known.\n")
     )

@@ -8,7 +8,7 @@ use hayloft_common::schema::KeyId;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
-/// A secret with fewer bytes gets a warning.
+/// A secret with fewer characters gets a warning.
 const SHORT_SECRET: usize = 8;
 /// The variables of a key's ID and secret. The first pair with either variable set is used.
 pub(super) const KEY_VARIABLES: [(&str, &str); 3] = [
@@ -16,6 +16,7 @@ pub(super) const KEY_VARIABLES: [(&str, &str); 3] = [
     ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"),
     ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
 ];
+const BUCKET_VARIABLES: [&str; 2] = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -31,7 +32,7 @@ pub(super) struct Declared {
 pub(super) struct Key {
     pub(super) id: String,
     /// Always present once the declarations are read.
-    pub(super) secret: Option<Secret>,
+    secret: Option<Secret>,
     secret_file: Option<PathBuf>,
     #[serde(default)]
     pub(super) create_buckets: bool,
@@ -61,7 +62,36 @@ pub(super) enum Anonymous {
     Public,
 }
 
+impl Key {
+    /// Without surrounding spaces, like every other secret.
+    pub(super) fn secret(&self) -> &str {
+        self.secret_as_typed().trim()
+    }
+
+    /// Release 0.4 stores this form.
+    pub(super) fn secret_as_typed(&self) -> &str {
+        self.secret.as_ref().map(Secret::expose).unwrap_or_default()
+    }
+}
+
 impl Declared {
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let weak = self.keys.iter().filter(|key| Secret::new(key.secret()).is_guessable(SHORT_SECRET));
+        let mut all: Vec<String> = weak
+            .map(|key| format!("The secret of the key {} is a sample or weak password, and easy to guess. Declare a long, random one.", key.id))
+            .collect();
+        for names in [&KEY_VARIABLES.map(|(id, _)| id)[..], &BUCKET_VARIABLES] {
+            let mut set = names
+                .iter()
+                .filter(|name| variable(name).or_else(|| variable(&format!("{name}_FILE"))).is_some());
+            let used = set.next().copied().unwrap_or_default();
+            all.extend(set.map(|name| {
+                format!("The variable {name} has no effect, because {used} is set. Remove one.")
+            }));
+        }
+        all
+    }
+
     pub(super) fn read(file: Option<&Path>) -> anyhow::Result<Self> {
         let from_file = |path: &Path| {
             Self::from_file(path).with_context(|| format!("cannot use the provision file {}", path.display()))
@@ -70,30 +100,33 @@ impl Declared {
         let key = key_from_environment()?;
         let owner: Vec<String> = key.iter().map(|key| key.id.clone()).collect();
         declared.keys.extend(key);
-        let names = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"];
-        if let Some((name, list)) = names.into_iter().find_map(|name| Some((name, variable(name)?))) {
+        if let Some((name, list)) =
+            BUCKET_VARIABLES.into_iter().find_map(|name| Some((name, variable(name)?)))
+        {
             let buckets = parse_buckets(&list, &owner).with_context(|| format!("{name} is not valid"))?;
             declared.buckets.extend(buckets);
         }
         for key in &declared.keys {
-            let has_secret =
-                key.secret.as_ref().is_some_and(|secret| KeyId::is_valid_secret(secret.expose()));
+            let has_secret = KeyId::is_valid_secret(key.secret());
             ensure!(
                 KeyId::is_well_formed(&key.id) && has_secret,
                 "the declared key {:?} is not valid: {}",
                 key.id,
                 KeyId::RULES
             );
-            if key.secret.as_ref().is_some_and(|secret| secret.expose().len() < SHORT_SECRET) {
-                eprintln!("Warning: the secret of the key {} is short enough to be guessed.", key.id);
-            }
+            let is_contradicted =
+                declared.keys.iter().any(|other| other.id == key.id && other.secret() != key.secret());
+            ensure!(
+                !is_contradicted,
+                "the key {} is declared twice, with different secrets: remove one",
+                key.id
+            );
         }
         Ok(declared)
     }
 
     fn from_file(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)?;
-        let text = text.trim_start_matches('\u{feff}');
+        let text = &hayloft_common::text::read_file(path)?;
         // Build a custom message, because the TOML error would quote the offending line, which may contain a secret.
         let mut declared: Self = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start));

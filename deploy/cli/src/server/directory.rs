@@ -1,13 +1,12 @@
 //! Validates and locks the directory of `hayloft server`. A directory that contains other data is rejected and left unchanged.
 
 use anyhow::{Context as _, bail, ensure};
+use hayloft_common::file::{chown_advice, is_foreign};
 use hayloft_storage::blocks::MARKER;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Directories that file systems and NAS systems create by themselves, besides hidden ones.
-const IGNORED_ENTRIES: [&str; 4] = ["lost+found", "@eaDir", "#recycle", "#snapshot"];
 const OWN_ENTRIES: [&str; 2] = ["etc", "var"];
 
 /// Locks the directory against a second server for as long as the returned file stays open.
@@ -21,7 +20,8 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
         let user = rustix::process::geteuid().as_raw();
         match error.kind() {
             ErrorKind::PermissionDenied => anyhow::anyhow!(
-                "user {user} cannot write to {dir_name}. Use a named volume, run the container as the directory's owner, or run `chown {user}` on it"
+                "user {user} cannot write to {dir_name}. Use a named volume, or run the container as the directory's owner. Otherwise: {}",
+                chown_advice(dir)
             ),
             ErrorKind::ReadOnlyFilesystem => {
                 anyhow::anyhow!("{dir_name} is read-only: mount a writable volume there")
@@ -41,13 +41,6 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
         }
     }
     rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).map_err(|error| unusable(error.into()))?;
-    if let Err(error) = fs::metadata(dir.join("etc/hayloft/."))
-        && error.kind() == ErrorKind::PermissionDenied
-    {
-        bail!(
-            "{dir_name} was set up by another user: run the server as that user, or change the owner of all its files"
-        );
-    }
     let file = File::options().read(true).open(dir).map_err(unusable)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -70,8 +63,7 @@ fn refuse_minio(dir: &Path) -> anyhow::Result<()> {
 
 fn refuse_foreign(entry: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<()> {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let is_expected =
-        name.starts_with('.') || IGNORED_ENTRIES.contains(&&*name) || OWN_ENTRIES.contains(&&*name);
+    let is_expected = is_foreign(&*name) || OWN_ENTRIES.contains(&&*name);
     if is_expected || !entry.is_dir() || data_dirs.iter().any(|disk| disk.starts_with(entry)) {
         return Ok(());
     }

@@ -4,10 +4,7 @@ use crate::{local, recovery_key};
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Subcommand;
 use hayloft_proto::roster::RecoveryKey;
-use std::io::{IsTerminal as _, Read as _};
-
-/// The maximum number of bytes read from standard input.
-const MAX_INPUT: u64 = 4096;
+use std::io::IsTerminal as _;
 
 #[derive(Subcommand, Debug)]
 pub enum KeyCommand {
@@ -35,9 +32,8 @@ pub fn run(command: &KeyCommand) -> anyhow::Result<()> {
     let copy = if std::io::stdin().is_terminal() {
         recovery_key::prompt()?
     } else {
-        let mut bytes = Vec::new();
-        std::io::stdin().take(MAX_INPUT).read_to_end(&mut bytes)?;
-        crate::setup::decode_text(&bytes)
+        hayloft_common::text::read(std::io::stdin())
+            .context("nothing was deleted, because your copy cannot be read")?
     };
     ensure!(
         !copy.trim().is_empty(),

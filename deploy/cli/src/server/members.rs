@@ -1,10 +1,10 @@
 //! Forms a cluster of the servers in `HAYLOFT_MEMBERS`, for platforms that start them all with the same configuration.
 //!
 //! The first server (the founder) creates the cluster and invites the others. Join tokens need no distribution, because both sides derive
-//! them from the admin token.
+//! them from a salt that the founder shows for the admin token. Without it, any member could test guesses of that token against the roster.
 
 use super::options::{secret, variable};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::ctl::machines;
 use crate::local;
 use crate::setup::unattended::Settings;
@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::future::join_all;
 use hayloft_common::config::Secret;
 use hayloft_common::sha256::Sha256;
-use hayloft_proto::admin::RosterInfo;
+use hayloft_proto::admin::{Endpoint, RosterInfo};
 use hayloft_proto::roster::{Roster, Token};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +35,10 @@ pub(super) struct Members {
 fn name_of(address: &Address) -> String {
     let is_ip = address.host().trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
     setup::from_host(&if is_ip { address.host().replace('.', "-") } else { address.host().to_owned() })
+}
+
+async fn roster_with_salt(client: &Client) -> Result<RosterInfo, ClientError> {
+    Ok(client.get_as(Endpoint::GetRoster, &[("showMemberSalt", "true")]).await?.1)
 }
 
 impl Members {
@@ -74,15 +78,18 @@ impl Members {
         self.own_index == 0
     }
 
-    fn join_token_seed(&self, name: &str) -> [u8; 16] {
-        let digest = Sha256::digest(["hayloft member token", name, self.admin_token.expose()].join("\n"));
+    /// A founder of release 0.4 has no salt.
+    fn join_token_seed(&self, name: &str, salt: Option<&str>) -> [u8; 16] {
+        let digest = Sha256::digest(
+            [&["hayloft member token", name, self.admin_token.expose()], salt.as_slice()].concat().join("\n"),
+        );
         std::array::from_fn(|at| digest[at])
     }
 
     async fn roster_at(&self, member: &Address, settings: &Settings) -> anyhow::Result<RosterInfo> {
         let url = format!("http://{}:{}", member.host(), settings.admin_port);
         let client = Client::new(&url, Some(&self.admin_token), None)?;
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.roster()).await;
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, roster_with_salt(&client)).await;
         Ok(response.with_context(|| format!("{url} does not answer"))??)
     }
 
@@ -102,17 +109,17 @@ impl Members {
     pub(super) async fn token(&self, settings: &Settings) -> anyhow::Result<Secret> {
         let info = self.roster_at(&self.addresses[0], settings).await?;
         let roster = Roster::decode(&BASE64.decode(info.roster.context("that cluster has no roster")?)?)?;
-        let token = Token::new(
-            self.join_token_seed(self.own_name()),
-            roster.authority().root,
-            vec![self.founder_address.clone()],
-        );
-        ensure!(
-            roster.invitation(token.key().id()).is_some(),
-            "{} has not invited {} yet",
-            self.names[0],
-            self.own_name()
-        );
+        let derive = |salt| {
+            Token::new(
+                self.join_token_seed(self.own_name(), salt),
+                roster.authority().root,
+                vec![self.founder_address.clone()],
+            )
+        };
+        let mut tokens = [info.member_salt.as_deref(), None].into_iter().map(derive);
+        let token = tokens.find(|token| roster.invitation(token.key().id()).is_some());
+        let token =
+            token.with_context(|| format!("{} has not invited {} yet", self.names[0], self.own_name()))?;
         Ok(Secret::new(token.to_text()))
     }
 
@@ -126,7 +133,7 @@ impl Members {
             ensure!(!is_pending, "{} has not applied the layout yet", self.names[0]);
             return Ok(());
         }
-        let (info, key_file) = (client.roster().await?, settings.dir.join(local::RECOVERY_KEY));
+        let (info, key_file) = (roster_with_salt(client).await?, settings.dir.join(local::RECOVERY_KEY));
         let mut expected = Vec::new();
         for name in &self.names[1..] {
             let machine = info.machines.iter().find(|machine| machine.name == *name);
@@ -140,7 +147,14 @@ impl Members {
                     name,
                     &self.founder_address,
                     &key_file,
-                    self.join_token_seed(name),
+                    self.join_token_seed(
+                        name,
+                        Some(
+                            info.member_salt.as_deref().context(
+                                "the gateway lacks the cluster's keys, or has another admin token",
+                            )?,
+                        ),
+                    ),
                 )
                 .await?;
             }

@@ -3,12 +3,15 @@
 //! The first start runs `init` or `join` with the directory as their prefix. Every start then runs the daemons, and keeps the S3 port
 //! closed until the declared keys and buckets exist.
 
+mod applied;
 mod declared;
 mod directory;
 pub mod key_file;
 mod members;
 mod options;
 mod provision;
+mod volume;
+mod warnings;
 
 pub use options::Options;
 
@@ -16,19 +19,24 @@ use crate::client::{Client, ClientError};
 use crate::local;
 use crate::setup::local_url;
 use crate::setup::unattended::{Installed, Settings};
-use crate::supervisor::{self, Daemon, Fleet, SUPERVISED, Stop};
+use crate::supervisor::{self, Daemon, Fleet, Stop};
 use anyhow::{Context as _, bail};
+use applied::Applied;
 use declared::{Declared, KEY_VARIABLES};
+use futures::future::{FutureExt as _, pending};
 use hayloft_common::boxed;
+use hayloft_common::config::variables::{self, SUPERVISED};
 use hayloft_common::config::{GatewayConfig, StorageConfig};
 use hayloft_common::env::{BackOff, Env};
 use members::Members;
+use provision::Provisioner;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::process::ChildStdin;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
+use warnings::Warnings;
 
 const STORAGE: &str = "hayloft-storage";
 const GATEWAY: &str = "hayloft-gateway";
@@ -43,12 +51,17 @@ const REPORT_EVERY: u32 = 20;
 const MAX_S3_OPEN_DELAY: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
+/// The default `shutdown_grace`. With the gateway's `shutdown_delay`, it leaves the node 4 of the 10 s that Docker allows.
+const SHUTDOWN_GRACE: &str = "3s";
+/// How often a warning is checked that a command can resolve.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Server<'a> {
     options: &'a Options,
     settings: Settings,
     declared: Declared,
     members: Option<Members>,
+    warnings: Warnings,
 }
 
 /// Runs until SIGINT or SIGTERM.
@@ -57,14 +70,17 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     hayloft_common::file::set_private_umask();
     // Install the handlers first, because PID 1 ignores signals that have no handler.
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;
-    options::warn_of_unknown_variables();
+    let mistakes = variables::server_warnings();
+    warnings::log(&mistakes);
     let mut settings = options.settings()?;
     let members = Members::read(settings.address.as_ref(), options.default_public_port())?;
     settings.name = members.as_ref().map(|members| members.own_name().to_owned()).or(settings.name);
     let declared = Declared::read(options.provision_file().as_deref())?;
     options.console_address()?;
     let _lock = directory::lock(&settings.dir, &settings.data)?;
-    let server = Server { options, settings, declared, members };
+    volume::check_owners(&settings.dir)?;
+    let warnings = Warnings::new(&settings.dir, mistakes);
+    let server = Server { options, settings, declared, members, warnings };
     let mut fleet = Fleet::new(&Env::real(), None);
     // Closing this pipe opens the gateway's S3 port. It outlives `serve`, so that the port stays closed during shutdown.
     let mut s3_gate = None;
@@ -75,14 +91,13 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 /// Whether an error lasts until the operator changes something.
 fn is_permanent(error: &anyhow::Error) -> bool {
-    error.is::<provision::SecretMismatch>()
-        || match error.downcast_ref() {
-            Some(ClientError::Refused { status, code, .. }) => {
-                code == "InvalidBucketName"
-                    || (*status == hyper::StatusCode::BAD_REQUEST && code == "InvalidRequest")
-            }
-            other => matches!(other, Some(ClientError::Forbidden { .. })),
+    match error.downcast_ref() {
+        Some(ClientError::Refused { status, code, .. }) => {
+            code == "InvalidBucketName"
+                || (*status == hyper::StatusCode::BAD_REQUEST && code == "InvalidRequest")
         }
+        other => matches!(other, Some(ClientError::Forbidden { .. })),
+    }
 }
 
 /// Repeats `attempt` until it succeeds, or fails permanently.
@@ -113,14 +128,13 @@ impl Server<'_> {
     async fn serve(&self, fleet: &mut Fleet, s3_gate: &mut Option<ChildStdin>) -> anyhow::Result<()> {
         let mut starting =
             Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
+        volume::follow_move(&self.settings.dir)?;
         let is_first_start = self.set_up().await?;
         let (installed, env) = (self.settings.installed()?, Env::real());
-        if self.settings.name.as_ref().is_some_and(|name| *name != installed.name) {
-            eprintln!(
-                "Warning: this machine keeps the name {}, which it got at its first start.",
-                installed.name
-            );
+        if let Err(error) = volume::record_location(&self.settings.dir) {
+            eprintln!("Warning: cannot record the directory's path in it: {error}");
         }
+        self.warnings.set("modes", Vec::from_iter(volume::restrict_modes(&self.settings.dir)));
         if installed.has_node {
             self.start(fleet, STORAGE, false)?;
         }
@@ -128,7 +142,8 @@ impl Server<'_> {
             *s3_gate = self.start(fleet, GATEWAY, true)?;
         }
         let (mut hangups, mut started) = (signal(SignalKind::hangup())?, env.now());
-        let mut preparing = Box::pin(self.prepare(&installed));
+        let mut preparing = Box::pin(self.prepare(&installed, is_first_start));
+        let mut rechecking = pending().boxed_local();
         let mut gate_timeout = Box::pin(sleep(MAX_S3_OPEN_DELAY));
         let mut is_prepared = false;
         loop {
@@ -145,8 +160,9 @@ impl Server<'_> {
                     is_prepared = true;
                     match prepared {
                         Err(error) if s3_gate.is_some() => return Err(error),
-                        Err(error) => eprintln!("Warning: {error:#}"),
+                        Err(error) => self.warnings.set("provisioning", vec![format!("The declarations are not applied: {error:#}")]),
                         Ok(()) => {
+                            rechecking = self.recheck(&installed).boxed_local();
                             *s3_gate = None;
                             self.announce(&installed).await?;
                             drop(starting.take());
@@ -154,10 +170,12 @@ impl Server<'_> {
                     }
                 }
                 () = &mut gate_timeout, if s3_gate.is_some() && !is_first_start && !installed.is_founding => {
-                    eprintln!("Warning: the cluster does not answer yet. S3 opens now, and the declared keys and buckets follow when it does.");
+                    let text = "The declared keys and buckets are not applied yet, but S3 is open. They follow when the cluster allows it: the server's log says why it waits.";
+                    self.warnings.set("provisioning", vec![text.to_owned()]);
                     *s3_gate = None;
                     drop(starting.take());
                 }
+                () = &mut rechecking => rechecking = pending().boxed_local(),
                 _ = hangups.recv() => fleet.reload(),
             }
         }
@@ -206,7 +224,9 @@ impl Server<'_> {
         match token {
             Some(token) if !(has_node && is_founding) => match self.settings.join(token).await {
                 // A node that stores data must start, even if its token is no longer valid.
-                Err(error) if has_node => eprintln!("Warning: {JOIN_TOKEN} is ignored: {error:#}"),
+                Err(error) if has_node => {
+                    self.warnings.set("token", vec![format!("{JOIN_TOKEN} is ignored: {error:#}")]);
+                }
                 joined => joined?,
             },
             _ if is_first_start || is_founding => {
@@ -239,14 +259,23 @@ impl Server<'_> {
         for name in secrets.into_iter().chain([JOIN_TOKEN, crate::recovery_key::VARIABLE]) {
             command.env_remove(name);
         }
+        // A node's warnings are visible to the other hosts, so it gets them only if there is no gateway.
+        if is_gateway || !dir.join(local::GATEWAY_CONFIG).exists() {
+            command.env(hayloft_common::warnings::FILE_VARIABLE, &self.warnings.file);
+        }
         if is_gateway {
+            let loaded = GatewayConfig::open(&config)?;
+            if !loaded.is_set("shutdown_grace") {
+                command.env("HAYLOFT_SHUTDOWN_GRACE", SHUTDOWN_GRACE);
+            }
+            fleet.allow_draining(loaded.config.shutdown_delay + loaded.config.shutdown_grace);
             let addresses = [
                 ("HAYLOFT_S3_API_API_BIND_ADDR", self.options.s3_address()?),
                 ("HAYLOFT_CONSOLE_BIND_ADDR", self.options.console_address()?),
             ];
             command
                 .envs(addresses.into_iter().filter_map(|(name, address)| Some((name, address?.to_string()))));
-            let acme_state_dir = self.gateway_config()?.s3_api.acme_state_dir;
+            let acme_state_dir = loaded.config.s3_api.acme_state_dir;
             if let Ok(relative) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
                 command
                     .env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(relative));
@@ -269,27 +298,71 @@ impl Server<'_> {
         Ok(GatewayConfig::open(&self.settings.dir.join(local::GATEWAY_CONFIG))?.config)
     }
 
-    /// Applies the first layout, forms the cluster from the declared members, and creates the declared keys and buckets.
-    async fn prepare(&self, installed: &Installed) -> anyhow::Result<()> {
-        if !installed.has_gateway {
-            if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
-                eprintln!(
-                    "Warning: the declared keys and buckets are not created, because this machine has no gateway."
-                );
-            }
-            return Ok(());
-        }
+    fn client(&self) -> anyhow::Result<Client> {
         let admin = self.gateway_config()?.admin;
         let bind = admin
             .api_bind_addr
             .as_deref()
             .context("the gateway has no admin port: set admin.api_bind_addr")?;
-        let client = Client::new(&local_url(bind), admin.admin_token(), None)?;
-        retry(async || self.settings.apply_first_layout(&client).await).await?;
-        if let Some(members) = &self.members {
-            retry(async || members.assemble(&client, &self.settings).await).await?;
+        Ok(Client::new(&local_url(bind), admin.admin_token(), None)?)
+    }
+
+    /// Applies the first layout, forms the cluster from the declared members, and applies the declared keys and buckets.
+    async fn prepare(&self, installed: &Installed, is_first_start: bool) -> anyhow::Result<()> {
+        if installed.has_gateway {
+            self.warnings.set("declarations", self.declared.warnings());
+            let client = self.client()?;
+            retry(async || self.settings.apply_first_layout(&client).await).await?;
+            if let Some(members) = &self.members {
+                retry(async || members.assemble(&client, &self.settings).await).await?;
+            }
+            self.provision(&client, installed.is_only_gateway && !is_first_start).await?;
+        } else if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
+            let text = "The declared keys and buckets are not created, because this machine has no gateway. Remove them.";
+            self.warnings.set("declarations", vec![text.to_owned()]);
         }
-        retry(async || provision::apply(&client, &self.declared).await).await
+        retry(async || self.check_settings(installed).await).await.map(drop)
+    }
+
+    async fn provision(&self, client: &Client, trusts_unrecorded: bool) -> anyhow::Result<()> {
+        let earlier = &Applied::load(&self.settings.dir)?;
+        let provisioner =
+            Provisioner { client, earlier, trusts_unrecorded, warnings: std::cell::RefCell::default() };
+        let applied = retry(async || provisioner.apply(&self.declared).await).await?;
+        let mut warnings = Vec::from_iter(provisioner.warnings.into_inner());
+        // A server on a full disk must start, so that data can be deleted.
+        if applied != *earlier
+            && let Err(error) = applied.save(&self.settings.dir)
+        {
+            warnings.push(format!("The declared secrets cannot be recorded, so the next start applies them again. The cause: {error}."));
+        }
+        self.warnings.set("provisioning", warnings);
+        Ok(())
+    }
+
+    /// Updates the warnings that a command can resolve. Returns how many there are.
+    async fn check_settings(&self, installed: &Installed) -> anyhow::Result<usize> {
+        let mut found = warnings::without_effect(&self.settings, installed)?;
+        if installed.has_gateway {
+            found.extend(
+                provision::undeclared_keys(
+                    &self.client()?,
+                    &self.declared,
+                    &Applied::load(&self.settings.dir)?,
+                )
+                .await?,
+            );
+        }
+        let count = found.len();
+        self.warnings.set("settings", found);
+        Ok(count)
+    }
+
+    /// Runs until those warnings are resolved. After an error, they stay as they are.
+    async fn recheck(&self, installed: &Installed) {
+        while !matches!(self.check_settings(installed).await, Ok(0)) {
+            sleep(RECHECK_INTERVAL).await;
+        }
     }
 
     async fn announce(&self, installed: &Installed) -> anyhow::Result<()> {

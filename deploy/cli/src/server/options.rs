@@ -4,7 +4,7 @@ use crate::setup::{self, Address, DEFAULT_RPC_PORT};
 use anyhow::{Context as _, anyhow};
 use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
-use hayloft_common::config::{GatewayConfig, Secret, SecretError, StorageConfig, fields, read_secret_file};
+use hayloft_common::config::{Secret, SecretError, read_secret_file};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -12,25 +12,8 @@ use std::path::{Path, PathBuf};
 const S3_PORT: u16 = 3900;
 const MINIO_PORT: u16 = 9000;
 const ALLOW_WORLD_READABLE: &str = "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS";
-/// The known `HAYLOFT_*` variables that are not configuration keys, in lower case and without the prefix.
-const OTHER_VARIABLES: &[&str] = &[
-    "access_key",
-    "secret_key",
-    "buckets",
-    "provision_file",
-    "join_token",
-    "members",
-    "name",
-    "capacity",
-    "public_address",
-    "dir",
-    "ca_cert",
-    "metrics_token",
-    "oidc_client_secret",
-    "recovery_key",
-    "gateway_config",
-    "storage_config",
-];
+pub(super) const ADMIN_PORT: u16 = 3903;
+pub(super) const METRICS_PORT: u16 = 3905;
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -75,10 +58,10 @@ pub struct Options {
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     rpc_port: Option<u16>,
     /// First start: port of the admin API, on 127.0.0.1
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3903)]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = ADMIN_PORT)]
     admin_port: u16,
     /// First start: port for the storage node's health and metrics, on 127.0.0.1
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3905)]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = METRICS_PORT)]
     metrics_port: u16,
     /// MinIO's option; it changes nothing
     #[arg(long, hide = true)]
@@ -118,10 +101,9 @@ pub(super) fn secret(name: &str) -> anyhow::Result<Option<Secret>> {
 }
 
 pub(super) fn read_secret(path: &Path) -> anyhow::Result<Secret> {
-    let is_allowed = variable(ALLOW_WORLD_READABLE).is_some_and(|value| value == "true" || value == "1");
     let user = rustix::process::geteuid().as_raw();
     let advice = format!("Mount it below /run/secrets, or give it to user {user} with mode 600");
-    read_secret_file(path, is_allowed).map(Secret::new).map_err(|error| match &error {
+    read_secret_file(path, false).map(Secret::new).map_err(|error| match &error {
         SecretError::WorldReadable { .. } => {
             anyhow!("other users can read {}. {advice}, or set {ALLOW_WORLD_READABLE}=true", path.display())
         }
@@ -130,27 +112,6 @@ pub(super) fn read_secret(path: &Path) -> anyhow::Result<Secret> {
         }
         _ => anyhow!("{error}"),
     })
-}
-
-/// Whether the server, a daemon or a command reads the variable `HAYLOFT_{name}`. Keys inside a section are not checked.
-fn is_known(name: &str) -> bool {
-    let keys = [fields::<GatewayConfig>(), fields::<StorageConfig>(), OTHER_VARIABLES].concat();
-    let name = name.to_lowercase();
-    let is_key =
-        |key: &&str| name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
-    // Also accept the `*_SERVICE_*` and `*_PORT` variables that Kubernetes sets for a service whose name begins with `hayloft`.
-    keys.iter().any(is_key) || name.split('_').any(|word| word == "service" || word == "port")
-}
-
-pub(super) fn warn_of_unknown_variables() {
-    for (name, _) in std::env::vars_os() {
-        if name.to_str().and_then(|name| name.strip_prefix("HAYLOFT_")).is_some_and(|name| !is_known(name)) {
-            eprintln!(
-                "Warning: the variable {} is unknown, and has no effect. Is it misspelled?",
-                name.display()
-            );
-        }
-    }
 }
 
 fn or_variable<T: Clone>(
@@ -185,7 +146,7 @@ impl Options {
 
     pub(super) fn settings(&self) -> anyhow::Result<setup::unattended::Settings> {
         Ok(setup::unattended::Settings {
-            dir: std::path::absolute(&self.dir)?,
+            dir: std::path::absolute(&self.dir)?.components().collect(),
             name: or_variable(self.name.as_ref(), "HAYLOFT_NAME", setup::parse_name)?,
             zone: or_variable(self.zone.as_ref(), "HAYLOFT_ZONE", setup::parse_zone)?,
             address: or_variable(self.public_address.as_ref(), "HAYLOFT_PUBLIC_ADDRESS", str::parse)?,
@@ -209,23 +170,6 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn misspelled_variables_are_unknown() {
-        for name in [
-            "JOIN_TOKEN_FILE",
-            "ACCESS_LOG",
-            "ADMIN_TOKEN",
-            "S3_API_API_BIND_ADDR",
-            "S3_SERVICE_HOST",
-            "PORT_3900_TCP",
-        ] {
-            assert!(is_known(name), "{name}");
-        }
-        for name in ["JOIN_TOKN", "BUCKET", "ACESS_LOG", "PUBLIC_ADRESS"] {
-            assert!(!is_known(name), "{name}");
-        }
-    }
 
     #[test]
     fn listen_address_uses_minio_syntax() {

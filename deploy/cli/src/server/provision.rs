@@ -1,70 +1,188 @@
-//! Creates missing declared keys and buckets. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
+//! Applies the declared keys and buckets at every start. It deletes and revokes nothing, and replaces only secrets.
 
+use super::applied::Applied;
 use super::declared::{Anonymous, Bucket, Declared, Key};
 use crate::client::{Client, ClientError, none_if_not_found};
-use anyhow::{Context as _, ensure};
-use hayloft_common::config::Secret;
+use anyhow::Context as _;
+use hayloft_common::text::shell_word;
 use hayloft_proto::admin::{
     BucketInfo, BucketPermissions, Endpoint, ImportKey, KeyInfo, KeyPermissions, KeySettings, UpdateBucket,
 };
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A declared key already exists with a different secret. Retrying cannot fix this.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the key {0:?} exists with another secret, and a secret cannot be changed. Declare the new secret with a new ID, and grant that key \
-     any undeclared buckets with `hayloft bucket allow`. Then delete the old key with `hayloft key delete`"
-)]
-pub(super) struct SecretMismatch(String);
+pub(super) struct Provisioner<'a> {
+    pub(super) client: &'a Client,
+    pub(super) earlier: &'a Applied,
+    /// Whether a secret that this server has no record of can be taken as new. On a further machine, it may come from an old file.
+    pub(super) trusts_unrecorded: bool,
+    /// Kept across attempts, because a repeated one no longer sees what the first has changed.
+    pub(super) warnings: RefCell<BTreeSet<String>>,
+}
 
-pub(super) async fn apply(client: &Client, declared: &Declared) -> anyhow::Result<()> {
-    for key in &declared.keys {
-        apply_key(client, key).await?;
+impl Provisioner<'_> {
+    /// Returns the new record.
+    pub(super) async fn apply(&self, declared: &Declared) -> anyhow::Result<Applied> {
+        let mut applied = Applied { keys: self.earlier.keys.clone(), rights: Vec::new() };
+        for key in &declared.keys {
+            self.apply_key(key, &mut applied).await?;
+        }
+        for bucket in &declared.buckets {
+            let result = self.apply_bucket(bucket, &mut applied).await;
+            result.with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name))?;
+        }
+        Ok(applied)
     }
-    for bucket in &declared.buckets {
-        apply_bucket(client, bucket)
-            .await
-            .with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name))?;
+
+    fn warn(&self, text: String) {
+        self.warnings.borrow_mut().insert(text);
     }
-    Ok(())
+
+    async fn apply_key(&self, key: &Key, applied: &mut Applied) -> anyhow::Result<()> {
+        let (client, id) = (self.client, &key.id);
+        let import = ImportKey {
+            access_key_id: id.clone(),
+            secret_access_key: key.secret().to_owned(),
+            name: Some(id.clone()),
+        };
+        let mut found = find_key(client, id).await?;
+        if found.is_none() {
+            match client.post(Endpoint::ImportKey, &[], &import).await {
+                Ok(_) => eprintln!("Created the key {id}."),
+                // Another gateway imported the key first, or the ID belongs to a deleted key.
+                Err(error) if error.is_conflict() => {}
+                Err(error) => return Err(error.into()),
+            }
+            found = find_key(client, id).await?;
+        }
+        let Some(info) = found else {
+            self.warn(format!("The declared key {id} was deleted, and its ID cannot be used again. Declare another, or none."));
+            return Ok(());
+        };
+        let digest = Applied::digest(id, key.secret_as_typed());
+        let is_new = self.earlier.keys.get(id).map_or(self.trusts_unrecorded, |earlier| *earlier != digest);
+        match info.secret_access_key.unwrap_or_default() {
+            // Writing a new secret again completes an interrupted replacement, which only a minority of the nodes may have.
+            stored if stored == key.secret() && !(is_new && self.earlier.keys.contains_key(id)) => {}
+            stored if stored != key.secret() && stored == key.secret_as_typed() => {
+                self.warn(format!("The secret of the key {id} begins or ends with a space. If its clients do not send that, remove it."));
+            }
+            _ if is_new => {
+                client.post(Endpoint::ImportKey, &[("replaceSecret", "true")], &import).await?;
+                eprintln!("Replaced the secret of the key {id}. The former one no longer works.");
+            }
+            _ => self.warn(format!(
+                "The declared secret of the key {id} has no effect, because another was set elsewhere. Declare the current one, or a new \
+                 one to replace it."
+            )),
+        }
+        applied.keys.insert(id.clone(), digest);
+        if key.create_buckets {
+            let right = [id, "create", ""].map(str::to_owned);
+            if !info.permissions.create_bucket {
+                let settings = KeySettings {
+                    allow: Some(KeyPermissions { create_bucket: true }),
+                    ..KeySettings::default()
+                };
+                client.post(Endpoint::UpdateKey, &[("id", id)], &settings).await?;
+                self.report_grant(&right, "the right to create buckets");
+            }
+            applied.rights.push(right);
+        }
+        Ok(())
+    }
+
+    fn report_grant(&self, right @ [id, ..]: &[String; 3], what: &str) {
+        if self.earlier.rights.contains(right) {
+            self.warn(format!("The key {id} was granted {what} again, because it is still declared. To revoke it, change the declaration first."));
+        } else {
+            eprintln!("Granted the key {id} {what}.");
+        }
+    }
+
+    async fn apply_bucket(&self, bucket: &Bucket, applied: &mut Applied) -> anyhow::Result<()> {
+        let client = self.client;
+        let info = find_or_create(client, &bucket.name).await?;
+        for (ids, level, write, owner) in [
+            (&bucket.read, "read", false, false),
+            (&bucket.write, "write", true, false),
+            (&bucket.owner, "owner", true, true),
+        ] {
+            for id in ids {
+                let Some(key) = find_key(client, id).await? else {
+                    self.warn(format!("The key {id:?} gets no access to {}, because it does not exist. Correct the declaration.", bucket.name));
+                    continue;
+                };
+                let grant = key.buckets.iter().find(|known| known.id == info.id);
+                let granted = grant.map(|known| known.permissions).unwrap_or_default();
+                let right = [id.clone(), level.to_owned(), info.id.to_string()];
+                if !granted.read || write && !granted.write || owner && !granted.owner {
+                    client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
+                    self.report_grant(&right, &format!("{level} access to {}", bucket.name));
+                }
+                applied.rights.push(right);
+            }
+        }
+        let name = &bucket.name;
+        let declared_policy = policy(name, bucket.anonymous);
+        let stored = info.settings.get("policy").and_then(|setting| setting["Policy"].as_str());
+        let stored =
+            stored.and_then(|text| serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')).ok());
+        if let Some(actions) = stored.as_ref().map(anonymous_actions)
+            && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
+        {
+            let allowed =
+                if actions.is_empty() { "nothing".to_owned() } else { Vec::from_iter(actions).join(", ") };
+            self.warn(format!(
+            "The bucket {name} keeps its policy, which differs from its declaration. Without a key, it allows {allowed}. \
+             To apply the declaration, delete the policy (`hayloft bucket unset {name} policy`) and restart."
+        ));
+        }
+        if bucket.versioning
+            && info.settings.get("versioning").is_some_and(|setting| setting["Status"] != "Enabled")
+        {
+            self.warn(format!("The bucket {name} keeps its suspended versioning, although it is declared with versioning. Enable it, or change the declaration."));
+        }
+        let declared_settings = [
+            ("versioning", bucket.versioning.then(|| json!({"Status": "Enabled"}))),
+            ("policy", declared_policy),
+        ];
+        let missing = declared_settings.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
+        let settings: BTreeMap<String, Value> =
+            missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+        let becomes_public = settings.contains_key("policy");
+        if !settings.is_empty() {
+            client.update_bucket(info.id, &UpdateBucket { settings, ..UpdateBucket::default() }).await?;
+        }
+        if becomes_public {
+            eprintln!("The bucket {name} is now open to requests without a key, as declared.");
+        }
+        Ok(())
+    }
+}
+
+/// Warns of each key that an earlier start declared, that this one does not, and that still works.
+pub(super) async fn undeclared_keys(
+    client: &Client,
+    declared: &Declared,
+    applied: &Applied,
+) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for id in applied.keys.keys().filter(|id| declared.keys.iter().all(|key| key.id != **id)) {
+        if find_key(client, id).await?.is_some_and(|key| !key.expired) {
+            warnings.push(format!(
+                "The key {id} is no longer declared, but still works. Give another key its buckets, and revoke it with `hayloft key delete {} --yes`.",
+                shell_word(id)
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 async fn find_key(client: &Client, id: &str) -> Result<Option<KeyInfo>, ClientError> {
     let key = client.get_as(Endpoint::GetKeyInfo, &[("id", id), ("showSecretKey", "true")]).await;
     none_if_not_found(key.map(|(_, key)| key))
-}
-
-async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
-    let (id, secret) = (&key.id, key.secret.as_ref().map(Secret::expose).unwrap_or_default());
-    let mut found = find_key(client, id).await?;
-    if found.is_none() {
-        let import = ImportKey {
-            access_key_id: id.clone(),
-            secret_access_key: secret.to_owned(),
-            name: Some(id.clone()),
-        };
-        match client.post(Endpoint::ImportKey, &[], &import).await {
-            Ok(_) => eprintln!("Created the key {id}."),
-            // Another gateway imported the key first, or the ID belongs to a deleted key.
-            Err(error) if error.is_conflict() => {}
-            Err(error) => return Err(error.into()),
-        }
-        found = find_key(client, id).await?;
-    }
-    let Some(info) = found else {
-        eprintln!(
-            "Warning: the declared key {id} was deleted, and its ID cannot be used again. Declare another, or none."
-        );
-        return Ok(());
-    };
-    ensure!(info.secret_access_key.as_deref() == Some(secret), SecretMismatch(id.clone()));
-    if key.create_buckets && !info.permissions.create_bucket {
-        let settings =
-            KeySettings { allow: Some(KeyPermissions { create_bucket: true }), ..KeySettings::default() };
-        client.post(Endpoint::UpdateKey, &[("id", id)], &settings).await?;
-    }
-    Ok(())
 }
 
 async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
@@ -75,58 +193,6 @@ async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, Clien
         Err(error) if error.is_conflict() => client.bucket_named(name).await,
         created => created.inspect(|_| eprintln!("Created the bucket {name}.")),
     }
-}
-
-async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
-    let info = find_or_create(client, &bucket.name).await?;
-    for (ids, write, owner) in
-        [(&bucket.read, false, false), (&bucket.write, true, false), (&bucket.owner, true, true)]
-    {
-        for id in ids {
-            let Some(key) = find_key(client, id).await? else {
-                eprintln!(
-                    "Warning: the key {id:?} gets no access to {}, because it does not exist.",
-                    bucket.name
-                );
-                continue;
-            };
-            let grant = key.buckets.iter().find(|known| known.id == info.id);
-            let granted = grant.map(|known| known.permissions).unwrap_or_default();
-            if !granted.read || write && !granted.write || owner && !granted.owner {
-                client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
-            }
-        }
-    }
-    let name = &bucket.name;
-    let declared_policy = policy(name, bucket.anonymous);
-    let stored = info.settings.get("policy").and_then(|setting| setting["Policy"].as_str());
-    let stored =
-        stored.and_then(|text| serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')).ok());
-    if let Some(actions) = stored.as_ref().map(anonymous_actions)
-        && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
-    {
-        let allowed =
-            if actions.is_empty() { "nothing".to_owned() } else { Vec::from_iter(actions).join(", ") };
-        eprintln!(
-            "Warning: the bucket {name} keeps its policy, which differs from its declaration. Without a key, it allows {allowed}. \
-             To apply the declaration, delete the policy (`hayloft bucket unset {name} policy`) and restart."
-        );
-    }
-    let declared_settings = [
-        ("versioning", bucket.versioning.then(|| json!({"Status": "Enabled"}))),
-        ("policy", declared_policy),
-    ];
-    let missing = declared_settings.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
-    let settings: BTreeMap<String, Value> =
-        missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    let becomes_public = settings.contains_key("policy");
-    if !settings.is_empty() {
-        client.update_bucket(info.id, &UpdateBucket { settings, ..UpdateBucket::default() }).await?;
-    }
-    if becomes_public {
-        eprintln!("The bucket {name} is now open to requests without a key, as declared.");
-    }
-    Ok(())
 }
 
 /// The actions that a policy's statements allow to everyone, whatever their conditions.

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
-    let paths = Paths::new(&options.prefix, &options.instance)?;
+    let paths = Paths::new(&crate::local::root(options.prefix.as_deref()), &options.instance)?;
     options.instance.check_exists(paths.prefix())?;
     let mut files = Files::lock(&paths)?;
     let machine = Machine::read(paths)?;
@@ -47,6 +47,10 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
         // Restart even without an edit, since an earlier run may have been interrupted before the restart.
         let line = match services::restart(&machine.paths, kind, &mut outcome).await? {
             Started::Yes => format!("Restarted {}, which now dials {peer}.", machine.paths.unit(kind)),
+            Started::Manual if machine.paths.is_server() => format!(
+                "Restart the server or its container, so that {} dials {peer}.",
+                machine.paths.unit(kind)
+            ),
             Started::Manual => format!("Restart {}, so that it dials {peer}.", machine.paths.unit(kind)),
         };
         outcome.add_line(line);

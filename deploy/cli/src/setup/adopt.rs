@@ -2,8 +2,9 @@
 //!
 //! Messages must never suggest emptying such a directory, because it may hold the last copy of the data.
 
-use super::outcome::{Outcome, shell_arg};
+use super::outcome::Outcome;
 use hayloft_common::id::{ClusterId, NodeId};
+use hayloft_common::text::shell_word;
 use hayloft_proto::roster::Roster;
 use hayloft_storage::adoption::{MirroredNode, UsedDisk};
 use hayloft_storage::blocks::{MARKER, OpenError};
@@ -58,7 +59,7 @@ pub(super) fn inspect(dir: &Path, earlier: &[UsedDisk]) -> anyhow::Result<Option
 
 pub(super) fn refuse_for_new_cluster(disks: &[UsedDisk]) -> anyhow::Result<()> {
     disks.first().map_or(Ok(()), |disk| {
-        Err(AdoptError::ExistingCluster(shell_arg(&disk.path), disk.owner.cluster).into())
+        Err(AdoptError::ExistingCluster(shell_word(&disk.path), disk.owner.cluster).into())
     })
 }
 
@@ -109,14 +110,11 @@ pub(super) fn describe(disks: &[UsedDisk], roster: &Roster, own: Option<NodeId>,
         return;
     }
     outcome.add_line("The node has adopted the blocks on its disks. It keeps all of them until it has a role, and then fetches only what is missing.");
-    let old: Vec<String> = owners
-        .iter()
-        .filter_map(|id| roster.member(*id))
-        .map(|member| shell_arg(member.name.as_ref()))
-        .collect();
+    let old: Vec<String> =
+        owners.iter().filter_map(|id| roster.member(*id)).map(|member| shell_word(&member.name)).collect();
     let mut commands = match &old[..] {
         [] => return,
-        [old] => vec![format!("hayloft node replace {old} {} --apply", shell_arg(new.name.as_ref()))],
+        [old] => vec![format!("hayloft node replace {old} {} --apply", shell_word(&new.name))],
         _ => vec![format!("hayloft layout remove {}", old.join(" ")), "hayloft layout apply".into()],
     };
     commands.push("hayloft layout wait".into());

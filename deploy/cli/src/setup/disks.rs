@@ -11,7 +11,9 @@ use super::users::User;
 use crate::ctl::round_down_to_three_digits;
 use crate::instance::Instance;
 use hayloft_common::config::size::human_size;
+use hayloft_common::file::{chown_advice, list_own};
 use hayloft_storage::adoption::UsedDisk;
+use hayloft_storage::disk::Backing;
 use rustix::fs::{Access, access, statvfs};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -55,6 +57,8 @@ enum DiskError {
     Inaccessible { dir: PathBuf, inaccessible: PathBuf, user: String },
     #[error("{0}. If that is intended, say how much space to offer with --capacity")]
     PossiblyUnmounted(String),
+    #[error("cannot write to {}. {}", .0.display(), chown_advice(.0))]
+    NotOwned(PathBuf),
     #[error("the data disks have no free space: free some, or choose another disk with --data")]
     Full,
 }
@@ -77,6 +81,7 @@ struct ResolvedDir {
     /// `real`, or its nearest ancestor that exists.
     existing: PathBuf,
     device: u64,
+    backing: Backing,
 }
 
 impl ResolvedDir {
@@ -85,7 +90,8 @@ impl ResolvedDir {
         let existing = ancestor.canonicalize().map_err(failed("resolve", ancestor))?;
         let real = existing.join(dir.strip_prefix(ancestor)?).components().collect();
         let device = fs::metadata(&existing).map_err(failed("access", &existing))?.dev();
-        Ok(Self { dir, real, existing, device })
+        let backing = Backing::of(&existing).map_err(failed("access", &existing))?;
+        Ok(Self { dir, real, existing, device, backing })
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -164,7 +170,14 @@ pub(super) fn check(
             let (first, second) = (other.dir.display(), dir.display());
             warnings
                 .push(format!("{first} and {second} are on one file system, so a disk may not be mounted"));
-        } else {
+        } else if let Some(other) = checked.iter().find(|other| other.backing.overlaps(&data_dir.backing)) {
+            outcome.warn(format!(
+                "{} and {} are on the same disk or pool",
+                other.dir.display(),
+                dir.display()
+            ));
+        }
+        if checked.iter().all(|other| other.backing.volume != data_dir.backing.volume) {
             free = free.saturating_add(free_bytes(&data_dir.existing)?);
         }
         checked.push(data_dir);
@@ -200,11 +213,9 @@ pub(super) fn free_bytes(dir: &Path) -> anyhow::Result<u64> {
 /// The size of the files below `dir`. On an adopted disk, it counts towards the capacity.
 fn stored_bytes(dir: &Path) -> std::io::Result<u64> {
     let mut sum = 0_u64;
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
+    for entry in list_own(dir)? {
         let found = entry.metadata()?;
-        let is_data_dir = found.is_dir() && entry.file_name() != "lost+found";
-        sum = sum.saturating_add(if is_data_dir { stored_bytes(&entry.path())? } else { found.len() });
+        sum = sum.saturating_add(if found.is_dir() { stored_bytes(&entry.path())? } else { found.len() });
     }
     Ok(sum)
 }
@@ -235,12 +246,12 @@ impl AccessConstraints<'_> {
 fn check_directory(data_dir: &ResolvedDir, paths: &Paths, allow_non_empty: bool) -> anyhow::Result<()> {
     let dir = &data_dir.dir;
     if data_dir.real == data_dir.existing {
-        for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
-            let entry = entry.map_err(failed("list", dir))?.file_name();
-            anyhow::ensure!(
-                allow_non_empty || entry == "lost+found",
-                DiskError::NotEmpty { dir: dir.clone(), entry }
-            );
+        // The package's commands run as root, and change the owner themselves.
+        let is_denied = access(dir, Access::READ_OK | Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS);
+        anyhow::ensure!(!is_denied || paths.prefix() == Path::new("/"), DiskError::NotOwned(dir.clone()));
+        if let Some(entry) = list_own(dir).map_err(failed("list", dir))?.first().filter(|_| !allow_non_empty)
+        {
+            anyhow::bail!(DiskError::NotEmpty { dir: dir.clone(), entry: entry.file_name() });
         }
     } else if data_dir.real.parent() != Some(&data_dir.existing) && dir.parent() != Some(&paths.storage_dir())
     {

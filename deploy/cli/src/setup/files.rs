@@ -5,7 +5,7 @@
 
 use super::paths::{Kind, Paths};
 use super::users::{User, UserError, Users};
-use hayloft_common::file::replace_with;
+use hayloft_common::file::{is_foreign, replace_with};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -122,7 +122,7 @@ impl Files {
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let path = entry.map_err(failed("list", dir))?.path();
             let found = path.symlink_metadata().map_err(failed("access", &path))?;
-            if found.is_symlink() || path.ends_with("lost+found") {
+            if found.is_symlink() || path.file_name().is_some_and(is_foreign) {
                 continue;
             }
             if found.is_dir() {
@@ -145,6 +145,7 @@ impl Files {
         self.created.push(dir.to_owned());
         // The umask may have removed permissions that the services need.
         fs::set_permissions(dir, Permissions::from_mode(mode))
+            .or_else(unless_modes_are_fixed)
             .and_then(|()| sync_parent(dir))
             .map_err(failed("create", dir))
     }
@@ -217,8 +218,17 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
 fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
     replace_with(path, content, |file| {
         fchown(file, uid, gid)?;
-        file.set_permissions(Permissions::from_mode(mode))
+        file.set_permissions(Permissions::from_mode(mode)).or_else(unless_modes_are_fixed)
     })
+}
+
+/// A file system with fixed modes refuses even the creator of a file. The check for private files reports the result.
+fn unless_modes_are_fixed(error: io::Error) -> io::Result<()> {
+    if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) {
+        Ok(())
+    } else {
+        Err(error)
+    }
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

@@ -24,14 +24,11 @@ use hayloft_proto::transport::join::{Applicant, Application, JoinError, JoinRefu
 use hayloft_proto::transport::secure::tls::TlsSecure;
 use hayloft_storage::adoption::UsedDisk;
 use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
-/// The maximum number of bytes read from a token file.
-const MAX_TOKEN_FILE: u64 = 16 << 10;
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const PENDING_GATEWAY: &str = "The new gateway is pending: it gets no keys and serves no requests until another gateway has confirmed it, because only \
@@ -101,26 +98,13 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<Token> {
     let text = if let Some(token) = &options.token {
         token.expose().to_owned()
     } else if let Some(path) = &options.token_file {
-        let mut bytes = Vec::new();
-        let file = std::fs::File::options().read(true).open(path);
-        file.and_then(|file| file.take(MAX_TOKEN_FILE).read_to_end(&mut bytes))
-            .map_err(failed("read", path))?;
-        decode(&bytes)
+        hayloft_common::text::read_file(path).map_err(failed("read", path))?
     } else {
         std::env::var(TOKEN_VARIABLE).ok().filter(|text| !text.is_empty()).with_context(|| {
             format!("no token is given: pass the one from `hayloft invite` as an argument, with --token-file, or in {TOKEN_VARIABLE}")
         })?
     };
     Ok(text.parse()?)
-}
-
-/// Decodes UTF-8, or the UTF-16 with a byte order mark that Windows PowerShell writes.
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let Some(rest) = bytes.strip_prefix(b"\xff\xfe") else {
-        return String::from_utf8_lossy(bytes).into_owned();
-    };
-    let units: Vec<u16> = rest.as_chunks::<2>().0.iter().copied().map(u16::from_le_bytes).collect();
-    String::from_utf16_lossy(&units)
 }
 
 /// Whether an earlier run with this token has written all files. A repeated command then needs no network.

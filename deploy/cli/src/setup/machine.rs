@@ -4,10 +4,10 @@
 
 use super::config::is_packaged;
 use super::files::{exists, read_text};
-use super::outcome::shell_arg;
 use super::paths::{Kind, NODE_KEY, Paths};
-use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig};
+use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig, relocation};
 use hayloft_common::id::NodeId;
+use hayloft_common::text::shell_word;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::cluster_of;
@@ -130,7 +130,7 @@ impl Machine {
         if prefix == Path::new("/") {
             format!("hayloft {name}")
         } else {
-            format!("hayloft {name} --prefix {}", shell_arg(prefix))
+            format!("hayloft {name} --prefix {}", shell_word(prefix))
         }
     }
 
@@ -141,6 +141,10 @@ impl Machine {
 
 /// Instructions for setting this machine up from scratch without deleting anything.
 fn reset_advice(paths: &Paths) -> String {
+    if paths.is_server() {
+        return "To set it up as a new machine instead, keep this directory, and start the server on an empty one. With \
+                HAYLOFT_RECOVERY_KEY or HAYLOFT_JOIN_TOKEN, it reuses a data directory that is given with --data.".to_owned();
+    }
     let mut all = vec![paths.config(Kind::Storage), paths.config(Kind::Gateway), paths.metadata_dir()];
     all.extend([paths.data_dir(), paths.gateway_dir()]);
     let moves: Vec<String> = all.into_iter().filter(|path| path.exists()).map(backup_command).collect();
@@ -155,7 +159,7 @@ fn backup_command(path: PathBuf) -> String {
     let names = (1..1000).map(|number| path.with_added_extension(format!("old{number}")));
     let backup =
         names.into_iter().find(|name| !name.exists()).unwrap_or_else(|| path.with_added_extension("old"));
-    format!("  mv {} {}", shell_arg(&path), shell_arg(&backup))
+    format!("  mv {} {}", shell_word(&path), shell_word(&backup))
 }
 
 /// Parses a daemon's configuration without environment overrides, because the daemon does not share this command's environment.
@@ -165,11 +169,13 @@ pub(super) fn parse<C>(
     text: &str,
     parse: fn(&str) -> Result<C, Vec<Problem>>,
 ) -> Result<C, ConfigError> {
-    parse(text).map_err(|problems| ConfigError { path: paths.config(kind), problems })
+    parse(&relocation::for_current_place(&paths.config(kind), text.to_owned()))
+        .map_err(|problems| ConfigError { path: paths.config(kind), problems })
 }
 
+/// The daemon checks the file's mode, because its configuration may allow any.
 pub(super) fn load_key(path: PathBuf) -> anyhow::Result<Option<Identity>> {
-    Ok(exists(&path)?.then(|| Identity::load(&path)).transpose()?)
+    Ok(exists(&path)?.then(|| Identity::read(&path, true)).transpose()?)
 }
 
 fn read_node(paths: &Paths) -> anyhow::Result<Daemon<StorageConfig>> {

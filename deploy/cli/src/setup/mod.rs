@@ -31,7 +31,6 @@ mod survivors;
 pub(crate) mod unattended;
 mod users;
 
-pub(crate) use join::decode as decode_text;
 pub(crate) use local_api::url as local_url;
 pub(crate) use names::{from_host, parse_name, parse_zone};
 pub(crate) use network::{Address, DEFAULT_RPC_PORT, all_interfaces};

@@ -37,9 +37,9 @@ pub(super) struct MachineOptions {
     /// Write the files, but do not start or enable the services
     #[arg(long)]
     pub(super) no_start: bool,
-    /// Put all files below this directory, such as for several machines on one host
-    #[arg(long, value_name = "DIR", default_value = "/")]
-    pub(super) prefix: PathBuf,
+    /// Put all files below this directory, such as for several machines on one host [default: the server's directory, or /]
+    #[arg(long, value_name = "DIR")]
+    pub(super) prefix: Option<PathBuf>,
     #[arg(from_global)]
     pub(super) instance: Instance,
     /// Local IP address for the RPC and S3 ports [default: all interfaces]
@@ -61,7 +61,7 @@ pub(super) struct MachineOptions {
 
 impl MachineOptions {
     pub(super) fn paths(&self) -> anyhow::Result<Paths> {
-        Paths::new(&self.prefix, &self.instance)
+        Paths::new(&crate::local::root(self.prefix.as_deref()), &self.instance)
     }
 }
 
@@ -149,9 +149,9 @@ pub struct AddPeerOptions {
     /// Address of a storage node or bridge of this cluster that has an open port
     #[arg(value_name = "HOST[:PORT]")]
     pub(super) peer: Address,
-    /// The directory below which this machine was set up
-    #[arg(long, value_name = "DIR", default_value = "/")]
-    pub(super) prefix: PathBuf,
+    /// The directory below which this machine was set up [default: the server's directory, or /]
+    #[arg(long, value_name = "DIR")]
+    pub(super) prefix: Option<PathBuf>,
     #[arg(from_global)]
     pub(super) instance: Instance,
 }

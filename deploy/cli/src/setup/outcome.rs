@@ -1,13 +1,12 @@
 //! Collects the changes, warnings and next steps of a setup command, and formats them as text or JSON.
 
 use crate::ctl::Report;
-use crate::ctl::table::{printable, quoted};
+use crate::ctl::table::printable;
 use crate::instance::Instance;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::roster::Roster;
 use serde::Serialize;
-use std::path::Path;
 
 /// The result of a setup command. It never contains a secret, because automation logs it.
 #[derive(Default, Serialize)]
@@ -40,13 +39,6 @@ pub(super) struct Outcome {
     /// The instance to name in the suggested commands and systemd units.
     #[serde(skip)]
     pub(super) instance: Instance,
-}
-
-/// A path as a single shell argument.
-pub(super) fn shell_arg(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    if is_plain { text.into_owned() } else { quoted(&text) }
 }
 
 impl Outcome {

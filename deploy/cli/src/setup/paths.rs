@@ -53,6 +53,11 @@ impl Paths {
         &self.prefix
     }
 
+    /// Whether `hayloft server` runs the daemons.
+    pub(super) fn is_server(&self) -> bool {
+        hayloft_common::config::relocation::is_server_dir(&self.prefix)
+    }
+
     /// Resolves a relative system path, such as `etc/fstab`, under the prefix.
     pub(super) fn at(&self, path: &str) -> PathBuf {
         self.prefix.join(path)

@@ -7,12 +7,14 @@ use super::machine::{Machine, load_key};
 use super::names;
 use super::paths::NODE_KEY;
 use anyhow::Context as _;
-use hayloft_common::config::StorageConfig;
+use hayloft_common::config::{DataDir, StorageConfig};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
 use hayloft_proto::admin::NodeRole;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
+use hayloft_storage::disk::Backing;
+use hayloft_storage::preflight;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -154,8 +156,16 @@ pub(super) fn roles(machine: &Machine, zone: &str, capacity: u64) -> anyhow::Res
 
 /// Describes the disk failures that the new cluster tolerates. `None` if it has one copy.
 pub(super) fn summary(machine: &Machine) -> Option<String> {
-    match nodes(machine).len() {
+    let config = machine.node.config.as_ref()?;
+    let is_known = |dir: &DataDir| Backing::of(&dir.path).is_ok_and(|backing| !backing.disks.is_empty());
+    if let Some(warning) = preflight::shared_disk(config) {
+        return Some(format!("Warning: {warning}"));
+    }
+    match config.nodes().len() {
         0 | 1 => None,
+        nodes if !config.data_dir.iter().all(is_known) => Some(format!(
+            "The data has {} copies in {nodes} directories. The devices below them are unknown: check that they are separate disks.", copies(nodes)
+        )),
         2 => Some("Both disks hold all data. If one fails, everything stays readable, and uploads resume once it is replaced.".into()),
         disks => Some(format!(
             "The data has 3 copies on {disks} disks. If one fails, reads and writes continue. Erasure coding takes half that space: see \"One \

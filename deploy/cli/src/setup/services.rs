@@ -1,9 +1,10 @@
 //! Starts the daemons under systemd, or says how to start them.
 
 use super::files::{Access, Files};
-use super::outcome::{Outcome, shell_arg};
+use super::outcome::Outcome;
 use super::paths::{Kind, Paths};
 use anyhow::Context as _;
+use hayloft_common::text::shell_word;
 use std::process::{Output, Stdio};
 use tokio::process::Command;
 
@@ -44,11 +45,15 @@ pub(super) async fn start(
     no_start: bool,
     outcome: &mut Outcome,
 ) -> anyhow::Result<Started> {
+    if paths.is_server() {
+        outcome.start_commands = vec![format!("hayloft server {}", shell_word(paths.prefix()))];
+        return Ok(Started::Manual);
+    }
     if !is_systemd_running(paths) {
         let command = |kind: &Kind| {
             let user =
                 files.users.of(*kind).map(|user| format!("runuser -u {} -- ", user.name)).unwrap_or_default();
-            format!("{user}hayloft {} --config {}", kind.name(), shell_arg(&paths.config(*kind)))
+            format!("{user}hayloft {} --config {}", kind.name(), shell_word(paths.config(*kind)))
         };
         outcome.start_commands = daemons.iter().map(command).collect();
         return Ok(Started::Manual);

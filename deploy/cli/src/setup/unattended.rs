@@ -13,7 +13,7 @@ use crate::ctl::table::printable;
 use crate::instance::Instance;
 use crate::local;
 use hayloft_common::config::Secret;
-use hayloft_proto::roster::Token;
+use hayloft_proto::roster::{MemberRole, Token};
 use hayloft_storage::blocks::MARKER;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -39,6 +39,9 @@ pub(crate) struct Settings {
 /// What is already set up in the server's directory.
 pub(crate) struct Installed {
     pub(crate) name: String,
+    pub(crate) zone: Option<String>,
+    /// No other gateway has ever been a member.
+    pub(crate) is_only_gateway: bool,
     pub(crate) has_node: bool,
     pub(crate) has_gateway: bool,
     /// This server has started creating a cluster, but has not applied the first layout yet.
@@ -55,7 +58,7 @@ impl Settings {
             capacity,
             meta: None,
             no_start: true,
-            prefix: dir,
+            prefix: Some(dir),
             instance: Instance::default(),
             bind,
             rpc_port,
@@ -86,7 +89,11 @@ impl Settings {
 
     pub(crate) fn installed(&self) -> anyhow::Result<Installed> {
         let machine = self.machine()?;
+        let members =
+            || machine.roster.iter().flat_map(|roster| roster.members().chain(roster.removed_members()));
         Ok(Installed {
+            zone: members().find(|member| member.name == machine.name()).map(|member| member.zone.clone()),
+            is_only_gateway: members().filter(|member| member.role == MemberRole::Gateway).count() == 1,
             name: machine.name().to_owned(),
             has_node: machine.node.config.is_some(),
             has_gateway: machine.gateway.config.is_some(),
@@ -106,9 +113,9 @@ impl Settings {
     }
 
     /// Checks for `--data` directories that are not in the configuration, because only the first start applies that option. Fails if such a
-    /// directory holds Hayloft data, and warns otherwise.
-    pub(crate) fn check_ignored_disks(&self) -> anyhow::Result<()> {
-        let machine = self.machine()?;
+    /// directory holds Hayloft data, and returns a warning otherwise.
+    pub(crate) fn check_ignored_disks(&self) -> anyhow::Result<Vec<String>> {
+        let (machine, mut warnings) = (self.machine()?, Vec::new());
         let resolve = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
         for dir in &self.data {
             let mut configured = machine.node.config.iter().flat_map(|config| &config.data_dir);
@@ -124,13 +131,13 @@ impl Settings {
                 dir.display(),
                 config.display()
             );
-            eprintln!(
-                "Warning: --data {} is ignored after the first start. To use the disk, add it to `data_dir` in {}.",
+            warnings.push(format!(
+                "--data {} is ignored after the first start. To use the disk, add it to `data_dir` in {}.",
                 dir.display(),
                 config.display()
-            );
+            ));
         }
-        Ok(())
+        Ok(warnings)
     }
 
     fn has_used_disks(&self) -> anyhow::Result<bool> {
@@ -186,11 +193,6 @@ impl Settings {
             (machine.address, machine.data, machine.capacity) = (None, Vec::new(), None);
         }
         let reuses_blocks = !no_storage && self.has_used_disks()?;
-        if !no_storage && self.redundant == Some(true) {
-            eprintln!(
-                "Warning: --redundant applies only to a new cluster. The other machines hold copies of this one's data."
-            );
-        }
         let outcome =
             join::run(&JoinOptions { token: Some(token), token_file: None, no_storage, machine }).await?;
         if self.machine()?.has_pending_gateway() {

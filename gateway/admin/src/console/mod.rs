@@ -7,7 +7,6 @@
 //! Stored content is served as a download or in a sandbox, so that it cannot act as the user.
 
 mod archive;
-mod attempts;
 mod content;
 mod endpoints;
 mod files;
@@ -27,7 +26,6 @@ mod zip;
 
 use crate::Admin;
 use crate::health::readiness::{LIVE_PATH, READY_PATH};
-use attempts::Attempts;
 use endpoints::Endpoints;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -74,7 +72,6 @@ pub struct Console {
     k2v: Option<K2vApi>,
     endpoints: Endpoints,
     sessions: Sessions,
-    attempts: Attempts,
     sign_on: Option<SignOn>,
     traffic: Arc<Traffic>,
 }
@@ -102,7 +99,6 @@ impl Console {
             s3: S3Api::new(gateway.clone(), env.clone(), s3),
             sign_on: SignOn::new(&config.console, env.clone()),
             sessions: Sessions::of(config, &env),
-            attempts: Attempts::default(),
             gateway,
             env,
             admin,

@@ -6,6 +6,8 @@ use super::session::{self, Subject};
 use super::sign_on::{self, SignOn};
 use super::{Console, read};
 use crate::AdminCaller;
+use crate::tokens::ANY_TOKEN;
+use hayloft_common::guesses::{Admission, TooManyGuesses};
 use hayloft_common::schema::{KeyId, KeyRow};
 use hayloft_gateway_api::auth::sigv4::{equal, sha256_hex};
 use hayloft_gateway_data::DomainError;
@@ -15,7 +17,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use serde::Deserialize;
 use serde_json::json;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 #[derive(Deserialize)]
@@ -33,14 +34,7 @@ enum SignIn {
 
 impl Console {
     pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
-        let client_ip =
-            info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
-        let now = self.env.now();
-        if !self.attempts.is_allowed(&client_ip, now) {
-            let text = "too many failed attempts from your address: wait a minute";
-            return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, text));
-        }
-        let (failure_message, subject) = match read(request.into_body()).await? {
+        let (failure_message, tried, subject) = match read(request.into_body()).await? {
             SignIn::Token { token } => {
                 let subject = match self.admin.authenticate_token(Some(token.trim())).await {
                     Ok(AdminCaller::Token(row)) => {
@@ -52,7 +46,7 @@ impl Console {
                     }
                     Err(_) => None,
                 };
-                ("the admin token is wrong or has expired", subject)
+                ("the admin token is wrong or has expired", ANY_TOKEN.to_owned(), subject)
             }
             SignIn::Key { access_key_id, secret_access_key } => {
                 let id = KeyId(access_key_id.trim().to_owned());
@@ -61,16 +55,21 @@ impl Console {
                     Err(DomainError::NoSuchKeyId { .. }) => None,
                     Err(error) => return Err(error.into()),
                 };
+                let tried = if key.is_some() { id.0 } else { "unknown key".to_owned() };
                 let secret_hash = sha256_hex(secret_access_key.trim().as_bytes());
                 let has_secret = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &secret_hash);
                 let subject =
                     key.filter(has_secret).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
-                ("the access key ID or the secret is wrong", subject)
+                ("the access key ID or the secret is wrong", tried, subject)
             }
         };
-        let Some((subject, credential)) = subject else {
-            self.attempts.record_failure(&client_ip, now);
-            return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
+        let admission = self.gateway.guesses.admit(&self.env, &info.peer, &tried, subject.is_some()).await;
+        let (subject, credential) = match (admission, subject) {
+            (Ok(_), Some(signed_in)) => signed_in,
+            (Ok(Admission::Immediate), None) => {
+                return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
+            }
+            _ => return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, TooManyGuesses::TEXT)),
         };
         let mut response = json_response(StatusCode::OK, &json!({}));
         response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &credential, info));

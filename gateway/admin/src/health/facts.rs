@@ -58,6 +58,8 @@ pub struct Facts {
     pub workers: Vec<WorkerInfo>,
     /// A copy of the recovery key is on this gateway's machine.
     pub has_recovery_key: bool,
+    /// Mistakes in this gateway's settings.
+    pub setting_warnings: Vec<String>,
     /// The review after a gateway's removal is not known to be confirmed.
     pub has_open_review: bool,
     pub accepted: Accepted,

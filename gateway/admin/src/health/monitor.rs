@@ -365,6 +365,7 @@ impl Monitor {
             encryption,
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
+            setting_warnings: hayloft_common::warnings::current(),
             has_open_review: self.gateway.control.has_open_review(),
             accepted: state.accepted.clone(),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),

@@ -14,6 +14,7 @@ use super::shares::is_needed_for_rebuild;
 use hayloft_common::config::size::human_duration;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
+use hayloft_common::text::shell_word;
 use hayloft_gateway_http::tls::Renewal;
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
@@ -304,8 +305,7 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
 
 fn disk_failures(name: &str, report: &NodeReport) -> Vec<Problem> {
     let failed = report.status.disks.iter().filter(|disk| !disk.healthy && !is_full(disk));
-    let mut found: Vec<_> =
-        failed.map(|disk| unwritable_disk(&format!("Disk {} on {name}", disk.path), &disk.health)).collect();
+    let mut found: Vec<_> = failed.map(|disk| unwritable_disk(&disk.path, name, &disk.health)).collect();
     if !report.metadata_writable && !matches!(report.status.metadata, (0, 1..)) {
         found.push(problem(
             METADATA_FAILED,
@@ -317,9 +317,10 @@ fn disk_failures(name: &str, report: &NodeReport) -> Vec<Problem> {
 }
 
 /// Builds the problem for a disk that takes no writes. Parses `health`, which nodes report as text in the form `STATE: CAUSE`.
-fn unwritable_disk(subject: &str, health: &str) -> Problem {
-    const REPAIR: &str = "Repair or replace it, then restart the node. A new disk needs `hayloft storage accept-disk PATH` while the node is stopped. \
+fn unwritable_disk(path: &str, node: &str, health: &str) -> Problem {
+    const REPAIR: &str = "Repair or replace it, then restart the node. A new disk needs `hayloft storage accept-disk PATH` on that machine first. \
          Lost blocks are fetched from the other copies.";
+    let subject = format!("Disk {path} on {node}");
     let (state, cause) = health.split_once(": ").unwrap_or((health, health));
     if cause == "configured" {
         let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
@@ -329,7 +330,7 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
         (
             "is not mounted, or was emptied",
             "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
-             and run `hayloft storage accept-disk PATH` while the node is stopped.",
+             and run `hayloft storage accept-disk PATH` on that machine.",
         )
     } else if cause.contains("not indexed") {
         (
@@ -343,6 +344,7 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     } else {
         ("has failed", REPAIR)
     };
+    let advice = advice.replace("PATH", &shell_word(path));
     let period = if cause.ends_with(['.', '?']) { "" } else { "." };
     problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{period}"))
 }
@@ -406,10 +408,10 @@ mod tests {
             ("read-only: configured".into(), "is configured as read-only", false),
             ("hanging: I/O requests are not completing".into(), "does not respond", false),
         ] {
-            let found = unwritable_disk("Disk", &health);
-            assert_eq!(found.what, format!("Disk {what}."));
+            let found = unwritable_disk("/mnt/a b", "nas", &health);
+            assert_eq!(found.what, format!("Disk /mnt/a b on nas {what}."));
             assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
-            assert!(what != "has failed" || found.advice.contains("storage accept-disk"));
+            assert!(what != "has failed" || found.advice.contains("storage accept-disk '/mnt/a b'"));
         }
     }
 }

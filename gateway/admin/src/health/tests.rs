@@ -100,6 +100,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         is_time_disputed: false,
         secret_gateway_zones: [].into(),
         has_recovery_key: false,
+        setting_warnings: Vec::new(),
         has_open_review: false,
         accepted: super::Accepted::default(),
     }

@@ -57,6 +57,36 @@ fn survivable_losses<D: Ord>(facts: &Facts, domain: impl Fn(NodeId) -> D) -> Opt
     (0..layout.partitions()).map(|partition| of_partition(Partition(partition as u16))).min()?
 }
 
+/// Groups one machine's working nodes that share a device, directly or through others. `None` if the devices of any are unknown.
+fn disk_groups(facts: &Facts) -> Option<BTreeMap<NodeId, usize>> {
+    let mut groups: Vec<(Vec<NodeId>, BTreeSet<&String>)> = Vec::new();
+    for (id, report) in facts
+        .reports_by_node()
+        .filter(|(id, report)| facts.is_member(*id) && working_disks(report).next().is_some())
+    {
+        let own = report
+            .evidence
+            .as_ref()
+            .map(|evidence| &evidence.devices)
+            .filter(|devices| !devices.is_empty())?;
+        let (mut nodes, mut devices) = (vec![id], own.iter().collect::<BTreeSet<_>>());
+        for (others, theirs) in
+            groups.extract_if(.., |(_, theirs)| own.iter().any(|device| theirs.contains(device)))
+        {
+            nodes.extend(others);
+            devices.extend(theirs);
+        }
+        groups.push((nodes, devices));
+    }
+    Some(
+        groups
+            .iter()
+            .enumerate()
+            .flat_map(|(group, (nodes, _))| nodes.iter().map(move |id| (*id, group)))
+            .collect(),
+    )
+}
+
 fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
@@ -68,8 +98,12 @@ fn data(facts: &Facts, zone_losses: Option<usize>) -> String {
         _ if facts.failed_verifications().next().is_some() => "Some of your data may be damaged.".to_owned(),
         (None, _) => "A complete copy of your data cannot be confirmed at present.".to_owned(),
         (Some(zones @ 1..), _) => format!("Your data survives the loss of {}.", counted(zones, "zone")),
-        (_, Some(nodes @ 1..)) if Role::are_disks_of_one_machine(layout.roles.values()) => {
-            format!("Your data survives the loss of {}, but not of the machine.", counted(nodes, "disk"))
+        (_, Some(1..)) if Role::are_disks_of_one_machine(layout.roles.values()) => {
+            match disk_groups(facts).and_then(|groups| survivable_losses(facts, |id| groups.get(&id))) {
+                None => "Your data has several copies on one machine. Whether they are on separate disks is unknown.".to_owned(),
+                Some(0) => "Copies of your data share a disk, so it may not survive the loss of one.".to_owned(),
+                Some(disks) => format!("Your data survives the loss of {}, but not of the machine.", counted(disks, "disk")),
+            }
         }
         (_, Some(nodes @ 1..)) => {
             format!("Your data survives the loss of {}, but not of a zone.", counted(nodes, "node"))

@@ -63,12 +63,28 @@ fn open_review(facts: &Facts) -> Option<Problem> {
     facts.has_open_review.then(|| problem("encryption.md#revoke-a-stolen-gateway", what.to_owned(), advice))
 }
 
+/// A node's text is attributed and cut short, because its host may write anything. The nodes of one machine all report the same.
+fn setting_warnings(facts: &Facts) -> Vec<String> {
+    let mut of_nodes = BTreeMap::new();
+    for (id, report) in facts.reports_by_node() {
+        for text in report.evidence.iter().flat_map(|evidence| &evidence.warnings).take(20) {
+            of_nodes.entry(&text[..text.floor_char_boundary(600)]).or_insert(id);
+        }
+    }
+    let of_nodes = of_nodes.into_iter().map(|(text, id)| format!("Node {} reports: {text}", facts.name(id)));
+    facts.setting_warnings.iter().cloned().chain(of_nodes).collect()
+}
+
 /// Each standing risk, with the section of the manual that covers it.
 fn risks(facts: &Facts) -> Vec<(&'static str, String)> {
     let with_manual = |manual: &'static str| move |text: String| (manual, text);
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
-    let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
+    let mut all: Vec<_> = setting_warnings(facts)
+        .into_iter()
+        .map(with_manual("configuration.md#warnings-about-settings"))
+        .collect();
+    all.extend(encryption::warnings(facts).into_iter().map(with_manual("encryption.md")));
     let layout_issues = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(layout_issues.into_iter().chain(shared_zone_warning(newest)).map(with_manual("layout.md")));
     all.extend(disk_majority_warning(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));

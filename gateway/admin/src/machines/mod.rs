@@ -123,12 +123,19 @@ impl Admin {
         delivery
     }
 
-    pub(super) async fn roster_info(&self) -> RosterInfo {
+    pub(super) async fn roster_info(&self, call: &crate::Call) -> RosterInfo {
         let ((roster, facts), gateways) =
             futures::future::join(self.refresh(), self.announcer.gateways(false)).await;
         let gateways: Vec<_> = gateways.running().collect();
         let secret_retired = roster.as_ref().is_some_and(|roster| roster.is_secret_retired());
+        let shows_salt = call.flag("showMemberSalt") && matches!(call.caller, AdminCaller::Master);
         let mut info = RosterInfo {
+            member_salt: self
+                .trust()
+                .shared_keys("hayloft member salt")
+                .first()
+                .filter(|_| shows_salt)
+                .map(|salt| BASE64.encode(salt)),
             roster: None,
             cluster_id: self.trust().cluster(),
             secret_retired,

@@ -5,6 +5,7 @@
 //! Parsing, canonical forms and signing are pure; only [`verify::authenticate`] waits, to look up the key. The caller supplies
 //! the time. No part of a request is trusted before its signature is verified.
 
+mod attempt;
 pub mod chunked;
 pub mod error;
 pub mod form;
@@ -16,6 +17,7 @@ pub mod sigv2;
 pub mod sigv4;
 pub mod verify;
 
+pub(crate) use attempt::Attempt;
 pub use error::{AuthError, names_customer_key};
 pub use hayloft_proto::http::canonical;
 pub use payload::Payload;

@@ -140,7 +140,9 @@ impl Caller {
         }
         if let Some(key) = &mut self.key {
             let found = keys.find(&key.id.0).await.map_err(AuthError::Lookup)?;
-            *key = found.ok_or_else(|| AuthError::UnknownKey { id: key.id.0.clone() })?;
+            *key = found
+                .filter(|found| found.secret == key.secret)
+                .ok_or_else(|| AuthError::UnknownKey { id: key.id.0.clone() })?;
         }
         Ok(())
     }

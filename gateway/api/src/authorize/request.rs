@@ -26,7 +26,7 @@ pub struct Requester {
     pub caller: Caller,
     /// The cluster's time when the request arrived or was last authorized, in seconds since the epoch.
     pub now_secs: u64,
-    address: Option<SocketAddr>,
+    pub(crate) address: Option<SocketAddr>,
     tls: bool,
     tls_version: Option<&'static str>,
     referer: Option<HeaderValue>,

@@ -11,10 +11,11 @@ use super::response::S3Response;
 use super::tags;
 use super::xml::{self, XmlWriter};
 use crate::auth::form::{self, Fields, FormError, Signed, field};
-use crate::auth::{KeyLookup, Payload};
+use crate::auth::{Attempt, Payload};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::schema::setting::Tagging;
+use hayloft_gateway_data::Gateway;
 use hayloft_gateway_http::body::{ReadError, RequestBody, ResponseBody};
 use hayloft_gateway_http::percent;
 use hayloft_gateway_http::response::set_header;
@@ -77,11 +78,7 @@ fn too_long() -> S3Error {
 
 /// Reads the form up to its file, verifies its signature and policy, and gives `request` the form's caller, key, headers
 /// and body.
-pub(super) async fn unpack(
-    request: &mut S3Request,
-    config: &S3Config,
-    keys: &dyn KeyLookup,
-) -> S3Result<Reply> {
+pub(super) async fn unpack(request: &mut S3Request, config: &S3Config, gateway: &Gateway) -> S3Result<Reply> {
     let boundary =
         multer::parse_boundary(request.header("content-type")?.unwrap_or_default()).map_err(malformed)?;
     let body = std::mem::replace(request.body.get_mut(), stream::empty().boxed());
@@ -92,8 +89,10 @@ pub(super) async fn unpack(
     })?;
     key.clone_into(&mut request.object);
     if let Some(signed) = Signed::of(&fields)? {
-        request.requester.caller =
-            signed.authenticate(&config.auth, request.requester.now_secs, keys).await?;
+        let (attempt, requester) = (Attempt::new(gateway), &mut request.requester);
+        let result = signed.authenticate(&config.auth, requester.now_secs, &attempt).await;
+        let peer = requester.address.map(|address| address.to_string()).unwrap_or_default();
+        requester.caller = attempt.finish(&peer, result).await?;
         let sizes = form::check(&fields, &request.bucket, request.requester.now_secs * 1000);
         request.allowed_sizes = Some(sizes.map_err(|error| match error {
             FormError::Malformed(_) => S3Error::new(Code::InvalidPolicyDocument, error.to_string()),

@@ -12,6 +12,7 @@ use super::types::{KeyChange, NewKey};
 use crate::error::{DomainError, DomainResult};
 use crate::limits::MEMORY_WAIT;
 use hayloft_common::boxed;
+use hayloft_common::capability::Capability;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::schema::{KeyId, KeyRow, Row as _};
 use std::sync::Arc;
@@ -143,6 +144,17 @@ impl Control {
             if let Some(is_allowed) = change.create_bucket {
                 self.overwrite(&mut row.create_bucket, is_allowed);
             }
+        })
+        .await
+    }
+
+    /// Gives a key a new secret. Temporary credentials, presigned URLs and console sessions of the old one end with it.
+    #[boxed]
+    pub async fn replace_secret(&self, id: &KeyId, secret: String) -> DomainResult<KeyRow> {
+        self.require(Capability::SecretReplacement)?;
+        let now_ms = self.rows.env.wall_millis();
+        self.change_key(id, |row| {
+            (row.secret, row.created_ms) = (secret, now_ms.max(row.created_ms.saturating_add(1)));
         })
         .await
     }

@@ -52,6 +52,13 @@ const BEFORE: Parameter = optional("before", "string", "The `next` of the previo
 const RECHECK: Parameter =
     optional("recheck", "boolean", "Make a blocked conversion check now whether it can continue.");
 const FORCE_ROLES: Parameter = optional("force", "boolean", "Give new roles even to nodes that are down.");
+const REPLACE_SECRET: Parameter = optional(
+    "replaceSecret",
+    "boolean",
+    "Give this secret to the existing key of that ID. Needs the scope to show secret keys.",
+);
+const MEMBER_SALT: Parameter =
+    optional("showMemberSalt", "boolean", "Include `memberSalt`, for the configured admin token only.");
 const TARGET: Parameter = required("name", "The target's name.");
 const FORCE: Parameter =
     optional("force", "boolean", "Proceed although buckets use the target. Their deliveries then fail.");
@@ -148,7 +155,7 @@ impl Operation {
             E::ListEvents => CLUSTER
                 .op::<api::EventList>("List incidents and administrative changes")
                 .query(&[EVENT_LIMIT, BEFORE]),
-            E::GetRoster => MACHINES.op::<api::RosterInfo>("List the machines and the open invitations"),
+            E::GetRoster => MACHINES.op::<api::RosterInfo>("List the machines and the open invitations").query(&[MEMBER_SALT]),
             E::ImportRoster => MACHINES
                 .op::<api::RosterDelivery>(
                     "Merge a roster that was signed with the recovery key; needs the scope `*`",
@@ -226,6 +233,7 @@ impl Operation {
             E::CreateKey => KEYS.op::<api::KeyInfo>("Create an access key").body::<api::KeySettings>(),
             E::ImportKey => KEYS
                 .op::<api::KeyInfo>("Create an access key with a given ID and secret")
+                .query(&[REPLACE_SECRET])
                 .body::<api::ImportKey>(),
             E::UpdateKey => {
                 KEYS.op::<api::KeyInfo>("Change an access key").query(&[ID]).body::<api::KeySettings>()

@@ -17,6 +17,12 @@ pub struct Evidence {
     pub lost_point: Option<u64>,
     pub restore: Option<Restore>,
     pub mass_deletion: Option<MassDeletion>,
+    /// Mistakes in the settings of its process.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// The kernel's names of the devices below its data directories. Empty if any is unknown.
+    #[serde(default)]
+    pub devices: Vec<String>,
 }
 
 /// A node without other replicas has continued from an earlier state of its metadata, so later writes may be lost.

@@ -1,13 +1,13 @@
-//! A node's Ed25519 key: its generation, its key file, which only the owner may read, and its self-signed certificate. The node ID is the raw
+//! A node's Ed25519 key: its generation, its key file, which must be private, and its self-signed certificate. The node ID is the raw
 //! public key, so a peer cannot claim another's ID.
 
 use crate::roster::SigningKey;
+use hayloft_common::config::{SecretError, check_private};
 use hayloft_common::file::replace_private;
 use hayloft_common::id::NodeId;
+use hayloft_common::text;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// What precedes the seed in the PKCS#8 encoding of an Ed25519 key (RFC 8410, section 7).
@@ -19,9 +19,9 @@ pub enum IdentityError {
     #[error("node key file {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "node key file {} is readable by other users (mode {mode:o}): run `chmod 600` on it, and generate a new key if it may have been \
-         exposed",
-        path.display()
+        "node key file {} is readable by other users (mode {mode:o}): run `chmod 600 {}`, or set \
+         HAYLOFT_ALLOW_WORLD_READABLE_SECRETS=true",
+        path.display(), text::shell_word(path)
     )]
     Exposed { path: PathBuf, mode: u32 },
     #[error("node key: {0}: expected an Ed25519 key in PKCS#8 PEM form")]
@@ -69,12 +69,19 @@ impl Identity {
 
     /// Reads the key file, refusing one that others may read. Blocks on file I/O.
     pub fn load(path: &Path) -> Result<Self, IdentityError> {
-        let file_error = |source| IdentityError::File { path: path.to_owned(), source };
-        let mode = fs::metadata(path).map_err(file_error)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            return Err(IdentityError::Exposed { path: path.to_owned(), mode });
+        Self::read(path, false)
+    }
+
+    /// As [`Self::load`], with the configuration's `allow_world_readable_secrets`.
+    pub fn read(path: &Path, allow_world_readable: bool) -> Result<Self, IdentityError> {
+        let pem =
+            text::read_file(path).map_err(|source| IdentityError::File { path: path.to_owned(), source })?;
+        match check_private(path) {
+            Err(SecretError::WorldReadable { path, mode }) if !allow_world_readable => {
+                Err(IdentityError::Exposed { path, mode })
+            }
+            _ => Self::from_pem(&pem),
         }
-        Self::from_pem(&fs::read_to_string(path).map_err(file_error)?)
     }
 
     /// Writes or replaces the key file (mode 0600), atomically even across a power loss. Blocks on file I/O.
@@ -85,7 +92,12 @@ impl Identity {
 
     /// Reads the key file, or makes a key and writes it if there is no file. Blocks on file I/O.
     pub fn load_or_create(path: &Path) -> Result<Self, IdentityError> {
-        match Self::load(path) {
+        Self::read_or_create(path, false)
+    }
+
+    /// As [`Self::load_or_create`], with the configuration's `allow_world_readable_secrets`.
+    pub fn read_or_create(path: &Path, allow_world_readable: bool) -> Result<Self, IdentityError> {
+        match Self::read(path, allow_world_readable) {
             Err(IdentityError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 let identity = Self::generate()?;
                 identity.save(path)?;
@@ -126,6 +138,8 @@ impl std::fmt::Debug for Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn a_saved_key_gives_the_same_id_and_only_its_owner_may_read_it() {

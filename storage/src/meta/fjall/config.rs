@@ -24,6 +24,8 @@ pub struct Config {
     pub memtable_bytes: u64,
     /// The journal size, in bytes, above which memtables are flushed early; at least 64 MiB.
     pub journal_bytes: u64,
+    /// How many table and blob files are kept open.
+    pub open_files: usize,
     /// Threads that flush and compact. fjall keeps the first for flushing.
     pub workers: usize,
 }
@@ -36,6 +38,7 @@ impl Config {
             cache_bytes: 16 << 20,
             memtable_bytes: 32 << 20,
             journal_bytes: 128 << 20,
+            open_files: 900,
             workers: 3,
         }
     }

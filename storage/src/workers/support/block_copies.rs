@@ -306,6 +306,7 @@ pub(crate) async fn verify(
             queue_for_resync(background, vec![block]).await?;
             Ok(true)
         }
+        Err(error @ BlockError::Busy { .. }) => Err(error.into()),
         _ => Ok(false),
     }
 }
