@@ -1,7 +1,7 @@
 //! Limits the guessing of secrets (`deploy/docs/security.md`, "Guessing").
 //!
 //! After a few failures, a client's attempts with one credential are answered in turns. A correct attempt waits like a wrong one, or a
-//! quick answer would reveal it. Only a connection whose last attempt was correct passes at once.
+//! quick answer would reveal it. It passes at once only if its connection's last attempt was correct, or the secret is too long to guess.
 
 use crate::env::Env;
 use crate::network;
@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+/// A secret of this length is taken to be out of reach at any rate of guessing.
+pub const STRONG_LENGTH: usize = 32;
 const FREE_FAILURES: u32 = 10;
 const TURN: Duration = Duration::from_millis(250);
 /// An attempt whose turn is further away is refused.
@@ -68,15 +70,18 @@ fn put_bounded<T>(cache: &mut LruCache<u64, T>, key: u64, value: T) {
 
 impl GuessLimiter {
     /// Call this after checking a secret, and before acting on the result. `peer` is the client's address and port. `credential` names
-    /// the secret, and must not be text that the client chose freely.
+    /// the secret, and must not be text that the client chose freely. `matched` is the secret, if the attempt was correct.
     pub async fn admit(
         &self,
         env: &Env,
         peer: &str,
         credential: &str,
-        is_correct: bool,
+        matched: Option<&str>,
     ) -> Result<Admission, TooManyGuesses> {
-        let connection = self.hasher.hash_one((peer, credential));
+        if matched.is_some_and(|secret| secret.len() >= STRONG_LENGTH) {
+            return Ok(Admission::Immediate);
+        }
+        let (connection, is_correct) = (self.hasher.hash_one((peer, credential)), matched.is_some());
         if !is_correct {
             self.proven.lock().pop(&connection);
         } else if self.proven.lock().get(&connection).is_some() {
@@ -149,10 +154,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_delays_no_other_address_key_or_proven_connection() {
+    async fn a_flood_delays_no_other_address_key_proven_connection_or_strong_secret() {
         let (limiter, env) = (GuessLimiter::default(), Env::real());
-        let passes = |peer, key, is_correct| {
-            limiter.admit(&env, peer, key, is_correct).now_or_never() == Some(Ok(Admission::Immediate))
+        let passes = |peer, key, is_correct: bool| {
+            limiter.admit(&env, peer, key, is_correct.then_some("short")).now_or_never()
+                == Some(Ok(Admission::Immediate))
         };
         assert!(passes("192.0.2.1:1", "key", true));
         assert_eq!((0..1000).filter(|_| passes("192.0.2.1:2", "key", false)).count(), 10);
@@ -162,6 +168,8 @@ mod tests {
                 && passes("192.0.2.2:2", "key", true)
         );
         assert!(!passes("192.0.2.1:2", "key", true));
+        let strong = limiter.admit(&env, "192.0.2.1:2", "key", Some(&"0f".repeat(16))).await;
+        assert_eq!(strong, Ok(Admission::Immediate));
         assert!(!passes("192.0.2.1:1", "key", false) && !passes("192.0.2.1:1", "key", true));
     }
 }

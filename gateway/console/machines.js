@@ -50,7 +50,11 @@ export function nextSteps(session, { nextSteps: steps = [] }) {
  */
 export function recoveryKeyCommand(change, command) {
   return [
-    h("p", {}, `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine, as root or in its container:`),
+    h(
+      "p",
+      {},
+      `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine, as root or in its container:`,
+    ),
     copyable(command, "the command"),
   ];
 }

@@ -56,8 +56,8 @@ def add(page: Page, name: str, zone: str = "", kind: str = "storage") -> Locator
 
 def command(dialog: Locator) -> list[str]:
     """The arguments of the dialog's first command."""
-    sudo, program, *words = shlex.split(dialog.locator("pre").first.inner_text())
-    assert (sudo, program) == ("sudo", "hayloft")
+    program, *words = shlex.split(dialog.locator("pre").first.inner_text().removeprefix("sudo "))
+    assert program == "hayloft"
     return words
 
 

@@ -73,6 +73,9 @@ def test_differences_and_weak_secrets_show_in_the_log_and_the_status(new_server:
     restart(server, HAYLOFT_BUCKETS="photos", HAYLOFT_ADMIN_METRIC_TOKEN="x", HAYLOFT_ZONE="moon")
     for text in ("access to photos again", "HAYLOFT_ADMIN_METRIC_TOKEN is unknown", "moon has no effect"):
         assert reports(server, text), text
+    assert reports(restart(server), "keeps a right")
+    server.run(*advice(server.run("status"), "hayloft bucket deny")[1:])
+    wait_for(lambda: "keeps a right" not in server.run("status"))
     (server.dir / "etc/hayloft/admin_token").write_text("secret")
     restart(server, HAYLOFT_ACCESS_KEY="other", HAYLOFT_SECRET_KEY="choose a long password")
     for text in ("no longer declared", "sample or weak password", "admin token is weak"):

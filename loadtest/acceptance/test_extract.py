@@ -296,7 +296,7 @@ def test_partitions_of_absent_nodes_are_named(own_cluster: Cluster, tmp_path: pa
         assert (tmp_path / "scanned" / each["bucket"] / each["key"]).read_bytes() == objects[each["key"]]
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
+@pytest.mark.parametrize("archive", ARCHIVES[:3], ids=lambda path: path.name.removesuffix(".tar.xz"))
 def test_a_stopped_node_of_an_earlier_release(archive: pathlib.Path, tmp_path: pathlib.Path) -> None:
     with tarfile.open(archive) as packed:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)

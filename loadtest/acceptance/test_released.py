@@ -1,7 +1,6 @@
 """What a release has stored opens whole in this version: one archive for each, made by its own programs (released.py)."""
 
 import json
-import os
 import pathlib
 import re
 import subprocess
@@ -81,9 +80,8 @@ def test_a_server_directory_of_0_4_starts(new_server: NewServer, tmp_path: pathl
     if is_moved:
         original, server.dir = server.dir, tmp_path / "copy"
         subprocess.run(["cp", "-a", original, server.dir], check=True)
-        for journal in server.dir.glob("var/lib/hayloft/meta/db/*"):
-            os.utime(journal, (1, 1))
-        assert f"{original}, which holds newer data" in server.fails()
+        server.run("storage", "--config", str(original / "etc/hayloft/storage.toml"), "rebuild-index")
+        assert f"{original}, which may hold newer data" in server.fails()
         original.rename(tmp_path / "unused")
     data = str(server.dir / "var/lib/hayloft/data")
     server.run("extract", data, "--as-of", held["point"], "--to", str(tmp_path / "then"))

@@ -61,6 +61,36 @@ def test_a_copy_never_touches_the_original_and_an_incomplete_one_is_refused(
     assert serves(server) and server.get("/photos/b") == (200, BODY[::-1])
 
 
+@pytest.mark.parametrize(("directory", "disk", "later"), [("link", "old/d", "link"), ("old/../old", "link/d", "new")])
+def test_a_disk_moves_along_however_its_path_was_spelled(
+    new_server: NewServer, tmp_path: pathlib.Path, directory: str, disk: str, later: str
+) -> None:
+    old, link, server = tmp_path / "old", tmp_path / "link", new_server()
+    old.mkdir()
+    link.symlink_to(old)
+    server.dir = tmp_path / directory
+    server.options.append(f"--data={tmp_path / disk}")
+    filled(server).options.pop()
+    subprocess.run(["cp", "-a", old, tmp_path / "new"], check=True)
+    if later == "link":
+        link.unlink()
+        link.symlink_to("new")
+    server.dir, before = tmp_path / later, contents(old)
+    filled(server)
+    assert contents(old) == before
+
+
+def test_the_printed_command_brings_a_lost_gateway_back(new_server: NewServer) -> None:
+    server = filled(new_server())
+    shutil.rmtree(server.dir / "var/lib/hayloft-gateway")
+    (server.dir / "etc/hayloft/admin_token").unlink()
+    status = server.start(**DECLARED).ready().run("status")
+    ports = [f"--admin-port={server.admin_port}", f"--s3-port={server.url.rpartition(':')[2]}"]
+    assert "restart the server" in server.run(*advice(status, "hayloft recover")[1:], *ports)
+    server.stop()
+    assert serves(server)
+
+
 def litter(top: pathlib.Path) -> None:
     for directory in [top, *(path for path in top.rglob("*") if path.is_dir() and path.parent.name != "blocks")]:
         for name in ["@eaDir/1@SynoEAStream", "System Volume Information/x", "Thumbs.db", ".nfs0001", "._0.jnl"]:

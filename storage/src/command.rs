@@ -143,7 +143,7 @@ async fn run_selected(arguments: &Arguments, loaded: Loaded<StorageConfig>) -> a
     telemetry.shutdown(&env).await;
     result.map_err(|error| match arguments.command {
         Some(_) if is_running(&error) => anyhow::anyhow!(
-            "{error:#}. Stop the node first. For a container, stop it, and put this command after `docker run --rm --volumes-from CONTAINER IMAGE`"
+            "{error:#}. Stop the node first. For a container, stop it, and run this command in a temporary one with the same volumes and user"
         ),
         _ => error,
     })

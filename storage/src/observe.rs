@@ -240,7 +240,10 @@ impl Observer {
         let presented = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let presented = presented.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
         let is_correct = token.matches(presented);
-        self.guesses.admit(&self.background.node.env, peer, "metrics token", is_correct).await.is_ok()
+        self.guesses
+            .admit(&self.background.node.env, peer, "metrics token", is_correct.then_some(presented))
+            .await
+            .is_ok()
             && is_correct
     }
 }

@@ -508,7 +508,7 @@ impl File for GatewayConfig {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let weak = self.admin.admin_token().filter(|token| token.is_guessable(32));
+        let weak = self.admin.admin_token().filter(|token| token.is_guessable(crate::guesses::STRONG_LENGTH));
         let text = "The admin token is weak, and could be guessed. Use at least 32 random characters, such as from `openssl rand -hex 32`.";
         weak.map(|_| text.to_owned()).into_iter().collect()
     }

@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 /// A file that only a server's directory has. The server locks it while it starts.
 pub const SERVER_MARKER: &str = ".starting";
-/// Holds the directory's path as of the server's last start. Release 0.4 does not write it.
+/// Holds the directory's path as of the server's last start, and on a second line its canonical form. Release 0.4 does not write it.
 pub const LOCATION_FILE: &str = "etc/hayloft/location";
 /// Paths that a first start writes, with their files. Without [`LOCATION_FILE`], the first that is found gives the place.
 const GENERATED: [(&str, &str); 5] = [
@@ -28,6 +28,8 @@ pub fn is_server_dir(dir: &Path) -> bool {
 #[derive(Debug)]
 pub struct Relocation {
     pub from: PathBuf,
+    /// `from` without symbolic links and `..`. A `--data` option may have used either form.
+    pub real_from: PathBuf,
     pub to: PathBuf,
 }
 
@@ -45,23 +47,31 @@ impl Relocation {
         let from = fs::read_to_string(to.join(LOCATION_FILE))
             .ok()
             .or_else(|| GENERATED.into_iter().find_map(infer))?;
-        let from = PathBuf::from(from.trim_end_matches(['\r', '\n']));
-        (from.is_absolute() && from != to).then_some(Self { from, to })
+        let mut lines = from.lines().map(PathBuf::from);
+        let from = lines.next().filter(|from| from.is_absolute())?;
+        let real_from = lines.next().or_else(|| from.canonicalize().ok()).unwrap_or_else(|| from.clone());
+        // A link may have been pointed at a copy.
+        (from != to || real_from != to.canonicalize().ok()?).then_some(Self { from, real_from, to })
     }
 
     /// Whether both paths lead to one directory, such as through a symbolic link.
     pub fn is_alias(&self) -> bool {
-        self.from.canonicalize().is_ok_and(|from| self.to.canonicalize().is_ok_and(|to| from == to))
+        self.to.canonicalize().is_ok_and(|to| to == self.real_from)
     }
 
     /// The new place of a path. `None` if it is outside the directory, or has stayed behind, as a disk that was mounted inside it may.
     pub fn moved(&self, path: &Path) -> Option<PathBuf> {
-        let relative = path.strip_prefix(&self.from).ok()?;
-        let top = relative.iter().next()?;
-        let is_current = self.to.starts_with(&self.from) && path.starts_with(&self.to);
-        let has_moved =
-            top == "etc" || top == "var" || self.to.join(top).exists() || !self.from.join(top).is_dir();
-        (has_moved && !is_current).then(|| self.to.join(relative))
+        let resolved = path.canonicalize().ok().filter(|_| path.is_absolute()).unwrap_or_default();
+        [(path, &self.from), (path, &self.real_from), (&resolved, &self.real_from)].into_iter().find_map(
+            |(path, from)| {
+                let relative = path.strip_prefix(from).ok()?;
+                let top = relative.iter().next().filter(|top| *top != "..")?;
+                let is_current = self.to.starts_with(from) && path.starts_with(&self.to);
+                let has_moved =
+                    top == "etc" || top == "var" || self.to.join(top).exists() || !from.join(top).is_dir();
+                (has_moved && !is_current).then(|| self.to.join(relative))
+            },
+        )
     }
 
     /// Changes the paths in a configuration, and nothing else.
@@ -110,7 +120,8 @@ mod tests {
     fn only_paths_inside_the_directory_change_and_only_once() {
         let text = "\u{feff}a = \"@/var/meta\" # /no/old/var\r\nb = [{ path = \"@/disk1\" }, '/no/older/var']\n[c]\nd = \"@/etc/x\"";
         for to in ["/no/new é", "/no/old/inner", "/no"] {
-            let relocation = Relocation { from: "/no/old".into(), to: to.into() };
+            let relocation =
+                Relocation { from: "/no/link".into(), real_from: "/no/old".into(), to: to.into() };
             let moved = relocation.apply(&text.replace('@', "/no/old"));
             assert_eq!(moved, text.replace('@', to));
             assert_eq!(relocation.apply(&moved), moved);

@@ -59,8 +59,11 @@ impl Admin {
         result: AdminResult<T>,
     ) -> AdminResult<T> {
         if token.is_some() {
-            let admitted =
-                self.gateway.guesses.admit(self.gateway.env(), peer, ANY_TOKEN, result.is_ok()).await;
+            let admitted = self
+                .gateway
+                .guesses
+                .admit(self.gateway.env(), peer, ANY_TOKEN, token.filter(|_| result.is_ok()))
+                .await;
             admitted.map_err(|error| {
                 AdminError::new(http::StatusCode::TOO_MANY_REQUESTS, "SlowDown", error.to_string())
             })?;

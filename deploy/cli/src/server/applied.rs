@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use hayloft_common::file::replace_private;
 use hayloft_common::sha256::Sha256;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -17,7 +17,9 @@ pub(super) struct Applied {
     /// For each key that was ever declared here, the digest of its last declared secret.
     pub(super) keys: BTreeMap<String, String>,
     /// The rights that the last start found declared: a key's ID, a right, and a bucket's ID or nothing.
-    pub(super) rights: Vec<[String; 3]>,
+    pub(super) rights: BTreeSet<[String; 3]>,
+    /// Those that only earlier starts found.
+    pub(super) former_rights: BTreeSet<[String; 3]>,
 }
 
 impl Applied {

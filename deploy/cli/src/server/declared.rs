@@ -3,7 +3,7 @@
 
 use super::options::{read_secret, secret, variable};
 use anyhow::{Context as _, anyhow, bail, ensure};
-use hayloft_common::config::Secret;
+use hayloft_common::config::{Secret, check_private};
 use hayloft_common::schema::KeyId;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,9 @@ pub(super) struct Declared {
     pub(super) keys: Vec<Key>,
     #[serde(rename = "bucket")]
     pub(super) buckets: Vec<Bucket>,
+    /// The warning about a provision file that shows its secrets to other users.
+    #[serde(skip)]
+    exposure: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -68,6 +71,14 @@ impl Key {
         self.secret_as_typed().trim()
     }
 
+    /// Those in a variable are reported with the variable's name.
+    fn has_quotes_from_file(&self) -> bool {
+        ['"', '\''].iter().any(|quote| self.secret().starts_with(*quote) && self.secret().ends_with(*quote))
+            && KEY_VARIABLES
+                .iter()
+                .all(|(_, name)| variable(name).is_none_or(|value| value.trim() != self.secret()))
+    }
+
     /// Release 0.4 stores this form.
     pub(super) fn secret_as_typed(&self) -> &str {
         self.secret.as_ref().map(Secret::expose).unwrap_or_default()
@@ -80,6 +91,10 @@ impl Declared {
         let mut all: Vec<String> = weak
             .map(|key| format!("The secret of the key {} is a sample or weak password, and easy to guess. Declare a long, random one.", key.id))
             .collect();
+        all.extend(self.exposure.clone());
+        for Key { id, .. } in self.keys.iter().filter(|key| key.has_quotes_from_file()) {
+            all.push(format!("The secret of the key {id} has quotes around it, which are part of it. If its clients do not send them, remove them."));
+        }
         for names in [&KEY_VARIABLES.map(|(id, _)| id)[..], &BUCKET_VARIABLES] {
             let mut set = names
                 .iter()
@@ -107,6 +122,11 @@ impl Declared {
             declared.buckets.extend(buckets);
         }
         for key in &declared.keys {
+            ensure!(
+                !key.secret().contains('\n'),
+                "the secret of the key {:?} has several lines: its file must hold the secret alone",
+                key.id
+            );
             let has_secret = KeyId::is_valid_secret(key.secret());
             ensure!(
                 KeyId::is_well_formed(&key.id) && has_secret,
@@ -141,7 +161,9 @@ impl Declared {
         })?;
         for key in &mut declared.keys {
             match (&key.secret, &key.secret_file) {
-                (Some(_), None) => {}
+                (Some(_), None) => {
+                    declared.exposure = check_private(path).err().map(|error| format!("{error}."));
+                }
                 (None, Some(file)) => {
                     key.secret = Some(read_secret(&path.parent().unwrap_or(path).join(file))?);
                 }

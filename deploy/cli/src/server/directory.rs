@@ -20,7 +20,7 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
         let user = rustix::process::geteuid().as_raw();
         match error.kind() {
             ErrorKind::PermissionDenied => anyhow::anyhow!(
-                "user {user} cannot write to {dir_name}. Use a named volume, or run the container as the directory's owner. Otherwise: {}",
+                "user {user} cannot write to {dir_name}. {}. Or use a named volume, or run the container as the directory's owner",
                 chown_advice(dir)
             ),
             ErrorKind::ReadOnlyFilesystem => {

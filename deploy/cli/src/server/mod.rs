@@ -129,11 +129,12 @@ impl Server<'_> {
         let mut starting =
             Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
         volume::follow_move(&self.settings.dir)?;
+        let lost_gateway =
+            volume::check_gateway(&self.settings.dir).context("cannot repair the gateway's files")?;
         let is_first_start = self.set_up().await?;
         let (installed, env) = (self.settings.installed()?, Env::real());
-        if let Err(error) = volume::record_location(&self.settings.dir) {
-            eprintln!("Warning: cannot record the directory's path in it: {error}");
-        }
+        self.warnings.set("gateway", Vec::from_iter(lost_gateway.filter(|_| !installed.has_gateway)));
+        volume::record_location(&self.settings.dir);
         self.warnings.set("modes", Vec::from_iter(volume::restrict_modes(&self.settings.dir)));
         if installed.has_node {
             self.start(fleet, STORAGE, false)?;
@@ -318,10 +319,12 @@ impl Server<'_> {
             }
             self.provision(&client, installed.is_only_gateway && !is_first_start).await?;
         } else if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
-            let text = "The declared keys and buckets are not created, because this machine has no gateway. Remove them.";
+            let text = "The declared keys and buckets are not created, because this machine has no gateway.";
             self.warnings.set("declarations", vec![text.to_owned()]);
         }
-        retry(async || self.check_settings(installed).await).await.map(drop)
+        // After a failure, `recheck` tries again.
+        _ = self.check_settings(installed).await;
+        Ok(())
     }
 
     async fn provision(&self, client: &Client, trusts_unrecorded: bool) -> anyhow::Result<()> {
@@ -345,12 +348,8 @@ impl Server<'_> {
         let mut found = warnings::without_effect(&self.settings, installed)?;
         if installed.has_gateway {
             found.extend(
-                provision::undeclared_keys(
-                    &self.client()?,
-                    &self.declared,
-                    &Applied::load(&self.settings.dir)?,
-                )
-                .await?,
+                provision::leftovers(&self.client()?, &self.declared, &Applied::load(&self.settings.dir)?)
+                    .await?,
             );
         }
         let count = found.len();

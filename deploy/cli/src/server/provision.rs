@@ -24,7 +24,7 @@ pub(super) struct Provisioner<'a> {
 impl Provisioner<'_> {
     /// Returns the new record.
     pub(super) async fn apply(&self, declared: &Declared) -> anyhow::Result<Applied> {
-        let mut applied = Applied { keys: self.earlier.keys.clone(), rights: Vec::new() };
+        let mut applied = Applied { keys: self.earlier.keys.clone(), ..Applied::default() };
         for key in &declared.keys {
             self.apply_key(key, &mut applied).await?;
         }
@@ -32,6 +32,7 @@ impl Provisioner<'_> {
             let result = self.apply_bucket(bucket, &mut applied).await;
             result.with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name))?;
         }
+        applied.former_rights = &(&self.earlier.rights | &self.earlier.former_rights) - &applied.rights;
         Ok(applied)
     }
 
@@ -88,7 +89,7 @@ impl Provisioner<'_> {
                 client.post(Endpoint::UpdateKey, &[("id", id)], &settings).await?;
                 self.report_grant(&right, "the right to create buckets");
             }
-            applied.rights.push(right);
+            applied.rights.insert(right);
         }
         Ok(())
     }
@@ -121,7 +122,12 @@ impl Provisioner<'_> {
                     client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
                     self.report_grant(&right, &format!("{level} access to {}", bucket.name));
                 }
-                applied.rights.push(right);
+                for (level, _) in [("read", true), ("write", write), ("owner", owner)]
+                    .into_iter()
+                    .filter(|(_, is_included)| *is_included)
+                {
+                    applied.rights.insert([id.clone(), level.to_owned(), info.id.to_string()]);
+                }
             }
         }
         let name = &bucket.name;
@@ -162,20 +168,46 @@ impl Provisioner<'_> {
     }
 }
 
-/// Warns of each key that an earlier start declared, that this one does not, and that still works.
-pub(super) async fn undeclared_keys(
+/// Warns of each key and right that an earlier start declared, that this one does not, and that still works.
+pub(super) async fn leftovers(
     client: &Client,
     declared: &Declared,
     applied: &Applied,
 ) -> anyhow::Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    for id in applied.keys.keys().filter(|id| declared.keys.iter().all(|key| key.id != **id)) {
-        if find_key(client, id).await?.is_some_and(|key| !key.expired) {
+    let undeclared: BTreeSet<_> =
+        applied.keys.keys().filter(|id| declared.keys.iter().all(|key| key.id != **id)).collect();
+    let (narrowed, mut warnings) = (applied.former_rights.iter().map(|[id, ..]| id).collect(), Vec::new());
+    for id in &undeclared | &narrowed {
+        let Some(key) = find_key(client, id).await?.filter(|key| !key.expired) else { continue };
+        let word = shell_word(id);
+        if undeclared.contains(id) {
             warnings.push(format!(
-                "The key {id} is no longer declared, but still works. Give another key its buckets, and revoke it with `hayloft key delete {} --yes`.",
-                shell_word(id)
+                "The key {id} is no longer declared, but still works. Give another key its buckets, and revoke it with `hayloft key delete {word} --yes`."
             ));
+            continue;
         }
+        let is_former = |right: &str, bucket: &str| {
+            applied.former_rights.contains(&[id, right, bucket].map(str::to_owned))
+        };
+        let mut commands = Vec::from_iter(
+            (key.permissions.create_bucket && is_former("create", ""))
+                .then(|| format!("key deny {word} --create-bucket")),
+        );
+        for bucket in &key.buckets {
+            let (BucketPermissions { read, write, owner }, bucket_id) =
+                (bucket.permissions, bucket.id.to_string());
+            let held = [("read", read), ("write", write), ("owner", owner)]
+                .into_iter()
+                .filter(|(right, is_held)| *is_held && is_former(right, &bucket_id));
+            let flags: String = held.flat_map(|(right, _)| [" --", right]).collect();
+            let name = shell_word(bucket.global_aliases.first().unwrap_or(&bucket_id));
+            commands.extend((!flags.is_empty()).then(|| format!("bucket deny {name}{flags} --key {word}")));
+        }
+        warnings.extend(commands.iter().map(|command| {
+            format!(
+                "The key {id} keeps a right that is no longer declared. Revoke it with `hayloft {command}`."
+            )
+        }));
     }
     Ok(warnings)
 }

@@ -1,12 +1,15 @@
-//! Undoes what happened to a server's directory while it was stopped: a move, or new modes or owners.
+//! Undoes what happened to a server's directory while it was stopped: a move, new modes or owners, or lost files.
 
 use crate::local::{GATEWAY_CONFIG, RECOVERY_KEY, STORAGE_CONFIG};
-use anyhow::{Context as _, ensure};
-use hayloft_common::config::StorageConfig;
+use anyhow::ensure;
 use hayloft_common::config::relocation::{LOCATION_FILE, Relocation};
+use hayloft_common::config::{GatewayConfig, StorageConfig};
+use hayloft_common::env::Env;
 use hayloft_common::file::{chown_advice, list_own, remove_world_access, replace_private};
+use hayloft_common::sha256::Sha256;
 use hayloft_storage::blocks::MARKER;
 use rustix::fs::{Access, access};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
@@ -14,6 +17,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 const CONFIG_DIR: &str = "etc/hayloft";
+const ADMIN_TOKEN: &str = "etc/hayloft/admin_token";
 const GATEWAY_DIR: &str = "var/lib/hayloft-gateway";
 const METADATA_DIR: &str = "var/lib/hayloft/meta";
 
@@ -39,9 +43,8 @@ pub(super) fn check_owners(dir: &Path) -> anyhow::Result<()> {
 
 /// Takes other users' access to the keys away. Returns a warning if the file system does not allow that.
 pub(super) fn restrict_modes(dir: &Path) -> Option<String> {
-    let private =
-        [CONFIG_DIR, GATEWAY_DIR, "var/lib/hayloft", METADATA_DIR, RECOVERY_KEY, "etc/hayloft/admin_token"]
-            .map(|path| dir.join(path));
+    let private = [CONFIG_DIR, GATEWAY_DIR, "var/lib/hayloft", METADATA_DIR, RECOVERY_KEY, ADMIN_TOKEN]
+        .map(|path| dir.join(path));
     let keys = [dir.join(GATEWAY_DIR).join("gateway_key.pem"), dir.join(METADATA_DIR).join("node_key.pem")];
     let is_exposed = |path: &PathBuf| path.metadata().is_ok_and(|found| found.mode() & 0o007 != 0);
     let exposed: Vec<PathBuf> = private.into_iter().chain(keys).filter(is_exposed).collect();
@@ -61,34 +64,36 @@ pub(super) fn restrict_modes(dir: &Path) -> Option<String> {
     })
 }
 
-/// Rewrites the configuration if the directory has moved. It is safe to interrupt and repeat.
+/// Refuses a copy that lacks data of the original, and otherwise updates its paths.
 pub(super) fn follow_move(dir: &Path) -> anyhow::Result<()> {
-    let Some(relocation) = Relocation::of(dir) else { return Ok(()) };
-    let (from, to) = (relocation.from.display(), relocation.to.display());
+    let Some(relocation) = Relocation::of(dir).filter(|relocation| !relocation.is_alias()) else {
+        return Ok(());
+    };
+    let (from, to) = (relocation.real_from.display(), relocation.to.display());
     // Release 0.4 keeps using the original after it was started on a copy.
     ensure!(
-        dir.join(LOCATION_FILE).exists() || last_write_secs(&relocation.from) <= last_write_secs(dir) + 2,
-        "{to} is a copy of {from}, which holds newer data; nothing was changed. Start the server on {from}, or copy that directory again. \
-         To use this older copy instead, rename {from} first"
+        dir.join(LOCATION_FILE).exists() || !has_diverged(&relocation),
+        "{to} is a copy of {from}, which may hold newer data; nothing was changed. Start the server on {from}, or copy that directory again. \
+         To use this copy instead, rename {from} first"
     );
     check_disks_moved(&relocation)?;
-    for file in
-        [STORAGE_CONFIG, GATEWAY_CONFIG].map(|file| dir.join(file)).iter().filter(|file| file.exists())
-    {
-        let rewritten = fs::read_to_string(file)
-            .and_then(|text| replace_private(file, relocation.apply(&text).as_bytes()));
-        rewritten.with_context(|| {
-            format!("this directory has moved from {from}, but {} cannot be updated", file.display())
-        })?;
-    }
-    record_location(dir)?;
-    eprintln!("This directory has moved from {from}. Its configuration now refers to {to}.");
+    record_location(dir);
+    eprintln!("This directory has moved from {from}, and now uses its files in {to}.");
     Ok(())
 }
 
-fn last_write_secs(dir: &Path) -> i64 {
-    let journals = list_own(&dir.join(METADATA_DIR).join("db")).unwrap_or_default();
-    journals.iter().filter_map(|entry| Some(entry.metadata().ok()?.mtime())).max().unwrap_or(0)
+/// Whether the same node is still at the former place, with other journals. Times would not tell, because copying may change them.
+fn has_diverged(relocation: &Relocation) -> bool {
+    let [old, new] = [&relocation.real_from, &relocation.to].map(|dir| dir.join(METADATA_DIR));
+    let digest = |file: PathBuf| fs::read(file).ok().map(Sha256::digest);
+    let journals = |dir: &Path| -> BTreeSet<_> {
+        list_own(&dir.join("db"))
+            .iter()
+            .flatten()
+            .map(|entry| (entry.file_name(), digest(entry.path())))
+            .collect()
+    };
+    digest(old.join("node_key.pem")) == digest(new.join("node_key.pem")) && journals(&old) != journals(&new)
 }
 
 /// A node knows its disks by their paths, so it would take an empty directory at a new path for a new disk.
@@ -106,7 +111,13 @@ fn check_disks_moved(relocation: &Relocation) -> anyhow::Result<()> {
                  data there. If that is lost, run `hayloft storage accept-disk {}`",
                 hayloft_common::text::shell_word(&disk.path)
             );
-        } else if disk.path.starts_with(&relocation.from) && !relocation.is_alias() {
+        }
+        let is_in = |dir: &Path| {
+            disk.path
+                .canonicalize()
+                .is_ok_and(|disk| dir.canonicalize().is_ok_and(|dir| disk.starts_with(dir)))
+        };
+        if is_in(&relocation.real_from) && !is_in(&relocation.to) {
             eprintln!(
                 "Warning: the data directory {path} was not moved, and stays in use. Do not delete it."
             );
@@ -115,11 +126,62 @@ fn check_disks_moved(relocation: &Relocation) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn record_location(dir: &Path) -> io::Result<()> {
-    let (file, content) = (dir.join(LOCATION_FILE), [dir.as_os_str().as_bytes(), b"\n"].concat());
+/// Writes the configuration's paths for the present place, and records that. It is safe to interrupt and repeat.
+pub(super) fn record_location(dir: &Path) {
+    // Loading a configuration corrects its paths too, so a full disk need not stop the start.
+    if let Err(error) = write_location(dir) {
+        eprintln!("Warning: cannot record the directory's path in it: {error}");
+    }
+}
+
+fn write_location(dir: &Path) -> io::Result<()> {
+    if let Some(relocation) = Relocation::of(dir) {
+        for file in
+            [STORAGE_CONFIG, GATEWAY_CONFIG].map(|file| dir.join(file)).iter().filter(|file| file.exists())
+        {
+            replace_private(file, relocation.apply(&fs::read_to_string(file)?).as_bytes())?;
+        }
+    }
+    let (file, content) = (
+        dir.join(LOCATION_FILE),
+        [dir.as_os_str().as_bytes(), b"\n", dir.canonicalize()?.as_os_str().as_bytes(), b"\n"].concat(),
+    );
     match fs::read(&file) {
         Ok(recorded) if recorded == content => Ok(()),
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => replace_private(&file, &content),
     }
+}
+
+/// Replaces a lost admin token. Lets the node start without a gateway that has lost its key, because `hayloft recover` needs it running.
+/// Returns a warning while the gateway is lost.
+pub(super) fn check_gateway(dir: &Path) -> io::Result<Option<String>> {
+    let (config, token) = (dir.join(GATEWAY_CONFIG), dir.join(ADMIN_TOKEN));
+    if !token.exists()
+        && fs::read_to_string(&config).is_ok_and(|text| text.contains(ADMIN_TOKEN))
+        && GatewayConfig::load(&config).is_err()
+    {
+        replace_private(&token, hex::encode(Env::real().random_bytes::<32>()).as_bytes())?;
+        eprintln!("Warning: {} was missing, and has a new token.", token.display());
+    }
+    let is_lost = |config: GatewayConfig| {
+        [config.identity_file, config.roster_file]
+            .iter()
+            .flatten()
+            .any(|file| file.starts_with(dir) && !file.exists())
+    };
+    if dir.join(STORAGE_CONFIG).exists() && GatewayConfig::load(&config).is_ok_and(is_lost) {
+        let aside = config.with_added_extension("lost");
+        fs::rename(&config, &aside)?;
+        eprintln!(
+            "Warning: the gateway's key or roster is missing. Its configuration is now {}.",
+            aside.display()
+        );
+    }
+    Ok((token.exists() && !config.exists()).then(|| {
+        format!(
+            "This machine serves no S3, because files of its gateway are lost. Restore {GATEWAY_CONFIG} and {GATEWAY_DIR} from a backup, or \
+             run `hayloft recover` here with the recovery key. Then restart the server."
+        )
+    }))
 }

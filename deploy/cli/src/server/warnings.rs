@@ -55,6 +55,12 @@ pub(super) fn log<'a>(warnings: impl IntoIterator<Item = &'a String>) {
     }
 }
 
+/// `hayloft recover` adds a hexadecimal suffix to a name.
+fn is_same_name(wanted: &str, actual: &str) -> bool {
+    wanted == actual
+        || actual.rsplit_once('-').is_some_and(|(name, suffix)| name == wanted && hex::decode(suffix).is_ok())
+}
+
 /// The settings that only a first start applies, and that differ from what the directory has.
 pub(super) fn without_effect(settings: &Settings, installed: &Installed) -> anyhow::Result<Vec<String>> {
     let mut found = settings.check_ignored_disks()?;
@@ -62,7 +68,7 @@ pub(super) fn without_effect(settings: &Settings, installed: &Installed) -> anyh
         [("name", &settings.name, Some(&installed.name)), ("zone", &settings.zone, installed.zone.as_ref())]
     {
         if let Some((wanted, actual)) =
-            wanted.as_ref().zip(actual).filter(|(wanted, actual)| wanted != actual)
+            wanted.as_ref().zip(actual).filter(|(wanted, actual)| !is_same_name(wanted, actual))
         {
             found.push(format!("This machine keeps the {what} {actual} from its first start, so the {what} {wanted} has no effect. Remove that setting."));
         }
@@ -89,7 +95,15 @@ pub(super) fn without_effect(settings: &Settings, installed: &Installed) -> anyh
             } else {
                 format_size(capacity)
             };
-            let advice = format!("Apply it with `hayloft capacity {size}`, or remove it.");
+            let share = match config.nodes().len() {
+                1 => format!(
+                    "with `hayloft layout assign {} --capacity {size}` on a gateway's machine",
+                    installed.name
+                ),
+                _ => "of each disk in the layout".to_owned(),
+            };
+            let advice =
+                format!("Set the limit with `hayloft capacity {size}`, and the share of the data {share}.");
             check(host.capacity != Some(capacity), "HAYLOFT_CAPACITY or --capacity", advice);
         }
         let advice =

@@ -218,10 +218,14 @@ fn read_gateway(paths: &Paths) -> anyhow::Result<Daemon<GatewayConfig>> {
     };
     let config = parse(paths, Kind::Gateway, &text, GatewayConfig::parse)?;
     // A gateway has no data, so only its configuration needs to be moved.
-    let reset_advice = format!(
-        "Otherwise stop the gateway, move that file aside, and repeat this command:\n{}",
-        backup_command(file.clone())
-    );
+    let reset_advice = if paths.is_server() {
+        reset_advice(paths)
+    } else {
+        format!(
+            "Otherwise stop the gateway, move its configuration aside, and repeat this command:\n{}",
+            backup_command(file.clone())
+        )
+    };
     let (Some(key_file), Some(roster_file)) = (config.identity_file.clone(), config.roster_file.clone())
     else {
         anyhow::bail!(MachineError::UsesSecret { found: file, reset_advice });

@@ -81,6 +81,8 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
     if commands.is_empty() {
         let units: Vec<String> = daemons.iter().map(|kind| outcome.instance.unit(kind.name())).collect();
         outcome.add_line(format!("Running, and enabled at boot: {}.", units.join(", ")));
+    } else if commands[0].starts_with("hayloft server") {
+        outcome.add_line("Start or restart the server, or its container, to apply this.");
     } else {
         outcome
             .show_commands("Start these, unless they are running already, and keep them running:", &commands);

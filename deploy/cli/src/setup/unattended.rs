@@ -94,7 +94,10 @@ impl Settings {
         Ok(Installed {
             zone: members().find(|member| member.name == machine.name()).map(|member| member.zone.clone()),
             is_only_gateway: members().filter(|member| member.role == MemberRole::Gateway).count() == 1,
-            name: machine.name().to_owned(),
+            name: members()
+                .find(|member| Some(member.id) == machine.node.id())
+                .map_or(machine.name(), |node| &node.name)
+                .to_owned(),
             has_node: machine.node.config.is_some(),
             has_gateway: machine.gateway.config.is_some(),
             is_founding: files::exists(&machine.paths.first_layout())?,
@@ -115,7 +118,7 @@ impl Settings {
     /// Checks for `--data` directories that are not in the configuration, because only the first start applies that option. Fails if such a
     /// directory holds Hayloft data, and returns a warning otherwise.
     pub(crate) fn check_ignored_disks(&self) -> anyhow::Result<Vec<String>> {
-        let (machine, mut warnings) = (self.machine()?, Vec::new());
+        let (machine, mut warnings) = (self.machine()?, Vec::<String>::new());
         let resolve = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
         for dir in &self.data {
             let mut configured = machine.node.config.iter().flat_map(|config| &config.data_dir);
@@ -127,9 +130,10 @@ impl Settings {
                 !dir.join(MARKER).exists(),
                 "--data {} holds Hayloft data, but this server is set up without it. Keep its files. To recover from it, start the \
                  server on an empty volume, with all its --data disks and HAYLOFT_RECOVERY_KEY. If the disk belongs to this \
-                 server, list it in `data_dir` in {}. Otherwise remove the option",
+                 server, list it in `data_dir` in {}. Otherwise remove the option. {}",
                 dir.display(),
-                config.display()
+                config.display(),
+                warnings.join(" ")
             );
             warnings.push(format!(
                 "--data {} is ignored after the first start. To use the disk, add it to `data_dir` in {}.",

@@ -63,7 +63,11 @@ impl Console {
                 ("the access key ID or the secret is wrong", tried, subject)
             }
         };
-        let admission = self.gateway.guesses.admit(&self.env, &info.peer, &tried, subject.is_some()).await;
+        let admission = self
+            .gateway
+            .guesses
+            .admit(&self.env, &info.peer, &tried, subject.as_ref().map(|(_, secret)| secret.as_str()))
+            .await;
         let (subject, credential) = match (admission, subject) {
             (Ok(_), Some(signed_in)) => signed_in,
             (Ok(Admission::Immediate), None) => {

@@ -37,8 +37,8 @@ impl<'a> Attempt<'a> {
     ) -> Result<Caller, AuthError> {
         if let Some(key) = self.key.get() {
             let credential = key.as_ref().map_or("unknown key", |key| &key.id.0);
-            let admitted =
-                self.gateway.guesses.admit(self.gateway.env(), peer, credential, result.is_ok()).await;
+            let matched = key.as_ref().filter(|_| result.is_ok()).map(|key| key.secret.as_str());
+            let admitted = self.gateway.guesses.admit(self.gateway.env(), peer, credential, matched).await;
             admitted
                 .map_err(|_| AuthError::Lookup(DomainError::Overloaded { what: TooManyGuesses::TEXT }))?;
         }
