@@ -78,6 +78,9 @@ def test_a_disk_moves_along_however_its_path_was_spelled(
     server.dir, before = tmp_path / later, contents(old)
     filled(server)
     assert contents(old) == before
+    link.unlink()
+    server.dir = tmp_path / "new"
+    assert serves(server)
 
 
 def test_the_printed_command_brings_a_lost_gateway_back(new_server: NewServer) -> None:

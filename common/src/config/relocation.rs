@@ -54,9 +54,9 @@ impl Relocation {
         (from != to || real_from != to.canonicalize().ok()?).then_some(Self { from, real_from, to })
     }
 
-    /// Whether both paths lead to one directory, such as through a symbolic link.
+    /// Whether both paths still lead to the recorded directory, such as through a symbolic link.
     pub fn is_alias(&self) -> bool {
-        self.to.canonicalize().is_ok_and(|to| to == self.real_from)
+        [&self.from, &self.to].iter().all(|path| path.canonicalize().is_ok_and(|path| path == self.real_from))
     }
 
     /// The new place of a path. `None` if it is outside the directory, or has stayed behind, as a disk that was mounted inside it may.
