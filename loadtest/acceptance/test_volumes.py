@@ -85,6 +85,11 @@ def test_a_disk_moves_along_however_its_path_was_spelled(
 
 def test_the_printed_command_brings_a_lost_gateway_back(new_server: NewServer) -> None:
     server = filled(new_server())
+    unmounted = (server.dir / "var").rename(server.dir.with_name("unmounted"))
+    assert "is missing" in server.fails()
+    unmounted.rename(server.dir / "var")
+    assert serves(server)
+    server.stop()
     shutil.rmtree(server.dir / "var/lib/hayloft-gateway")
     (server.dir / "etc/hayloft/admin_token").unlink()
     status = server.start(**DECLARED).ready().run("status")
@@ -135,7 +140,7 @@ def test_a_shortage_of_descriptors_blames_no_disk_and_a_slow_upload_delays_no_st
     server.launcher = ["prlimit", "--nofile=256:1024"]
     server.start(**DECLARED, HAYLOFT_RPC_LOCAL_SOCKET="false").ready()
     assert [resource.prlimit(pid, resource.RLIMIT_NOFILE) for pid in server.daemons()] == [(1024, 1024)] * 2
-    node = min(server.daemons())
+    (node,) = (pid for pid in server.daemons() if b"hayloft-storage" in pathlib.Path(f"/proc/{pid}/cmdline").read_bytes())
     resource.prlimit(node, resource.RLIMIT_NOFILE, (3, 1024))
     assert [server.get("/photos/a")[0] for _ in range(12)] == [503] * 12
     resource.prlimit(node, resource.RLIMIT_NOFILE, (1024, 1024))

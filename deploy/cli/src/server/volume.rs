@@ -170,8 +170,11 @@ pub(super) fn check_gateway(dir: &Path) -> io::Result<Option<String>> {
             .flatten()
             .any(|file| file.starts_with(dir) && !file.exists())
     };
-    if dir.join(STORAGE_CONFIG).exists() && GatewayConfig::load(&config).is_ok_and(is_lost) {
-        let aside = config.with_added_extension("lost");
+    let aside = config.with_added_extension("lost");
+    if !config.exists() && GatewayConfig::load(&aside).is_ok_and(|config| !is_lost(config)) {
+        // The files are back, such as on a disk that was not mounted.
+        fs::rename(&aside, &config)?;
+    } else if dir.join(STORAGE_CONFIG).exists() && GatewayConfig::load(&config).is_ok_and(is_lost) {
         fs::rename(&config, &aside)?;
         eprintln!(
             "Warning: the gateway's key or roster is missing. Its configuration is now {}.",
