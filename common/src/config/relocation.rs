@@ -1,7 +1,7 @@
 //! Lets the directory of `hayloft server` be moved, copied or mounted elsewhere.
 //!
 //! Its configuration files hold absolute paths, which earlier releases need. The directory records the place for which they were written.
-//! Whoever loads a file from another place gets the paths of that place, and the server rewrites the files when it starts there.
+//! After a move, the configuration loader translates the paths, and the server rewrites the files at its next start.
 
 use std::fs;
 use std::ops::Range;
