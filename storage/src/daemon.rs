@@ -476,12 +476,11 @@ fn node_of_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<(StorageC
     let resolved = path.canonicalize().ok();
     let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let found = config
-        .nodes()
+    let nodes = config.nodes();
+    let found = nodes
         .iter()
         .find_map(|node| Some((node.clone(), node.data_dir.iter().find(matches_path)?.path.clone())));
     found.with_context(|| {
-        let nodes = config.nodes();
         let listed: Vec<_> =
             nodes.iter().flat_map(|node| &node.data_dir).map(|dir| dir.path.to_string_lossy()).collect();
         format!(

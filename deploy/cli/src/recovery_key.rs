@@ -3,7 +3,7 @@
 use crate::local;
 use hayloft_common::config::{SecretError, read_secret_file};
 use hayloft_common::terminal;
-use hayloft_proto::roster::{RecoveryKey, TextError};
+use hayloft_proto::roster::{Authority, RecoveryKey, TextError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::Path;
@@ -28,6 +28,16 @@ pub enum RecoveryKeyError {
     Terminal(io::Error),
     #[error("{origin}: {reason}")]
     Invalid { origin: String, reason: TextError },
+}
+
+/// Fails unless `key` is the one that signs the roster of `authority`.
+pub(crate) fn check(key: &RecoveryKey, authority: Authority) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        key.root_key().id() == authority.root,
+        "this is the recovery key of another cluster: use the one that you saved for cluster {}",
+        authority.cluster
+    );
+    Ok(())
 }
 
 /// Reads the key from the first available source: `file`, [`VARIABLE`], the local server's directory, or a blocking terminal prompt.

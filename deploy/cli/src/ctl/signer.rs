@@ -49,11 +49,7 @@ impl Signer {
 
     pub(crate) async fn with_key(client: &Client, key: RecoveryKey) -> anyhow::Result<Self> {
         let roster = decode_roster(&client.roster().await?)?;
-        anyhow::ensure!(
-            roster.authority().root == key.root_key().id(),
-            "this recovery key belongs to another cluster: use the one that you saved for cluster {}",
-            roster.authority().cluster
-        );
+        recovery_key::check(&key, roster.authority())?;
         Ok(Self { key, fetched: roster.clone(), roster })
     }
 

@@ -158,7 +158,7 @@ fn with_recovery_key(
     let file = options.recovery_key_file.as_deref();
     if let Some(roster) = known {
         let key = recovery_key::read(file)?;
-        new_key::check(&key, roster.authority())?;
+        recovery_key::check(&key, roster.authority())?;
         return Ok((roster.clone(), key));
     }
     let key = new_key::obtain(file, outcome)?;
@@ -315,7 +315,7 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
             lines.join("\n  ")
         );
         let key = recovery_key::read(options.recovery_key_file.as_deref())?;
-        new_key::check(&key, roster.authority())?;
+        recovery_key::check(&key, roster.authority())?;
         for node in gateway.import(&roster.signed(&Statement::RetireSecret, &key.root_key())?).await? {
             outcome.warn(format!("node {node} accepts the secret until it reaches another member"));
         }

@@ -94,7 +94,7 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
         machine.reset_advice()
     );
     match options.recovery_key_file.as_deref().filter(|file| file.exists()) {
-        Some(file) => new_key::check(&recovery_key::read(Some(file))?, roster.authority()),
+        Some(file) => recovery_key::check(&recovery_key::read(Some(file))?, roster.authority()),
         None => Ok(()),
     }
 }

@@ -7,9 +7,9 @@ use super::files::Access;
 use super::install::Installer;
 use super::options::RecoverOptions;
 use super::paths::Kind;
-use super::{adopt, disks, local_api, new_key, services, take_over};
+use super::{adopt, disks, local_api, services, take_over};
 use crate::client::Client;
-use crate::local;
+use crate::{local, recovery_key};
 use anyhow::Context as _;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
@@ -91,7 +91,7 @@ pub(super) async fn continue_alone(
 ) -> anyhow::Result<()> {
     let Installer { machine, files, outcome, .. } = installer;
     let mut roster = machine.roster.clone().context("this machine has no roster")?;
-    new_key::check(key, roster.authority())?;
+    recovery_key::check(key, roster.authority())?;
     let names: BTreeSet<String> =
         lost.iter().filter_map(|id| Some(roster.member(*id)?.name.clone())).collect();
     let gateways =

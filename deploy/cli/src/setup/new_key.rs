@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use hayloft_common::env::Env;
 use hayloft_common::file::replace_private;
 use hayloft_common::{errln, terminal};
-use hayloft_proto::roster::{Authority, RecoveryKey};
+use hayloft_proto::roster::RecoveryKey;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::path::Path;
 
@@ -49,16 +49,6 @@ pub(super) fn advise(file: Option<&Path>, outcome: &mut Outcome) {
             file.display()
         ));
     }
-}
-
-/// Fails unless `key` is the one that signs the roster of `authority`.
-pub(super) fn check(key: &RecoveryKey, authority: Authority) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        key.root_key().id() == authority.root,
-        "this is the recovery key of another cluster: use the one that you saved for cluster {}",
-        authority.cluster
-    );
-    Ok(())
 }
 
 fn show(key: &RecoveryKey) -> anyhow::Result<()> {

@@ -64,7 +64,7 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         && new_key::is_supplied(file)
     {
         // The key of the earlier run may be the wrong one, because that run could not verify it without reaching a node.
-        new_key::check(&recovery_key::read(file)?, roster.authority()).map_err(|error| {
+        recovery_key::check(&recovery_key::read(file)?, roster.authority()).map_err(|error| {
             let unchecked = "this machine was recovered with a different recovery key, which no node has accepted and may be wrong";
             let cause = if is_synced_from_nodes(roster) { error.to_string() } else { unchecked.to_owned() };
             anyhow::anyhow!("{cause}. {}", machine.reset_advice())
@@ -141,7 +141,7 @@ async fn enrol(
     let key = key()?;
     let local_roster = installer.machine.roster.clone();
     if let Some(roster) = &local_roster {
-        new_key::check(&key, roster.authority())?;
+        recovery_key::check(&key, roster.authority())?;
     }
     if let Some(restorable) = RestorableNodes::find(&plan, &key, installer)? {
         return restore_nodes(options, installer, &mut plan, &key, restorable, peers).await;

@@ -2,12 +2,13 @@
 //!
 //! It restores their keys and the roster. Each node restores its metadata when it starts.
 
+use super::adopt;
 use super::files::{Access, exists};
 use super::install::{Installer, Plan};
 use super::outcome::Outcome;
 use super::paths::Kind;
 use super::redundant::MAX_DISKS;
-use super::{adopt, new_key};
+use crate::recovery_key;
 use anyhow::Context as _;
 use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
@@ -41,7 +42,7 @@ impl RestorableNodes {
         let Some(newest) = mirrors.last() else { return Ok(None) };
         let mut saved =
             SavedRoster::decode(&newest.state.roster).context("the roster on the data disks is damaged")?;
-        new_key::check(key, saved.roster.authority())?;
+        recovery_key::check(key, saved.roster.authority())?;
         if let Some(known) = &installer.machine.roster {
             saved.roster = saved.roster.merged(&known.encode())?;
         }

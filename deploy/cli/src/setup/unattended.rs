@@ -173,7 +173,7 @@ impl Settings {
             .flatten();
         let is_other = key
             .zip(self.machine()?.roster)
-            .is_some_and(|(key, roster)| new_key::check(&key, roster.authority()).is_err());
+            .is_some_and(|(key, roster)| recovery_key::check(&key, roster.authority()).is_err());
         anyhow::ensure!(!(is_other && self.needs_takeover()?), MISMATCH);
         Ok(is_other.then(|| MISMATCH.to_owned()))
     }
