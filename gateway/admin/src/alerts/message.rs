@@ -15,15 +15,15 @@ pub(super) fn observation(
     health: &ClusterHealth,
     knows_feeds: bool,
     instance: &str,
-    hostname: &str,
+    machine: &str,
 ) -> Observation {
     let to_alert = |what: &str, advice: &str| {
-        let with_hostname = GATEWAY_PHRASES.iter().fold(what.to_owned(), |text, (phrase, replacement)| {
-            text.replace(phrase, &format!("{replacement} on {hostname}"))
+        let with_machine = GATEWAY_PHRASES.iter().fold(what.to_owned(), |text, (phrase, replacement)| {
+            text.replace(phrase, &format!("{replacement} on {machine}"))
         });
         AlertProblem {
-            gateway: (with_hostname != what).then(|| instance.to_owned()),
-            what: with_hostname,
+            gateway: (with_machine != what).then(|| instance.to_owned()),
+            what: with_machine,
             advice: advice.to_owned(),
         }
     };
@@ -67,7 +67,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub(super) fn new(alert: &Alert, health: &ClusterHealth, hostname: &str) -> Self {
+    pub(super) fn new(alert: &Alert, health: &ClusterHealth, machine: &str, hostname: &str) -> Self {
         let (severity, title) = if alert.began.is_empty() && alert.ongoing.is_empty() {
             (Severity::Resolved, "Hayloft: resolved")
         } else if health.status == HealthStatus::Unavailable {
@@ -88,7 +88,7 @@ impl Message {
         lines.extend(alert.began.iter().map(|problem| format!("New: {} {}", problem.what, problem.advice)));
         lines.extend(alert.ended.iter().map(|problem| format!("{ended}: {}", problem.what)));
         lines.extend(alert.ongoing.iter().map(|problem| format!("Ongoing: {}", problem.what)));
-        let text = format!("{}\nSent by the gateway on {hostname}.", join_within_limit(&lines));
+        let text = format!("{}\nSent by the gateway on {machine}.", join_within_limit(&lines));
         let texts = |problems: &[AlertProblem]| problems.iter().map(|problem| problem.what.clone()).collect();
         Self {
             event_name: "hayloft:Alert",
@@ -183,15 +183,17 @@ mod tests {
             ended: vec![problem("Old.")],
             ongoing: vec![],
         };
-        let message = Message::new(&alert, &health("degraded", 256, &[]), "pi");
+        let message = Message::new(&alert, &health("degraded", 256, &[]), "pi", "host");
         let json = serde_json::to_value(&message).unwrap();
         let text = "Hayloft needs attention. Summary.\nNew: Disk /a b is full.\nNo longer reported: Old.\nSent by the gateway on pi.";
         assert_eq!(
             (&json["text"], &json["content"], &json["Records"]),
             (&json!(text), &json!(text), &json!([]))
         );
+        assert_eq!(json["gateway"], "host");
         assert_eq!(message.heading().ntfy_priority, "high");
-        let resolved = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
+        let resolved =
+            Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi", "host");
         assert!(
             resolved.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."),
             "{}",
@@ -203,14 +205,14 @@ mod tests {
     fn a_recovery_is_resolved_although_a_feed_still_fails() {
         let alert =
             Alert { began: vec![], ended: vec![problem("Down.")], ongoing: vec![problem("Failing.")] };
-        let text = Message::new(&alert, &health("healthy", 256, &[]), "pi").text;
+        let text = Message::new(&alert, &health("healthy", 256, &[]), "pi", "host").text;
         assert!(text.contains("are serving.\nResolved: Down.\nOngoing: Failing."), "{text}");
     }
 
     #[test]
     fn a_long_message_fits_into_discord() {
         let alert = Alert { began: vec![problem(&"é".repeat(300)); 50], ..Alert::default() };
-        let text = Message::new(&alert, &health("degraded", 256, &[]), &"h".repeat(64)).text;
+        let text = Message::new(&alert, &health("degraded", 256, &[]), &"m".repeat(64), "host").text;
         assert!(text.len() <= 2000 && text.contains("for the rest"), "{text}");
     }
 }

@@ -107,6 +107,11 @@ impl Alerts {
         self.gateway.env().now()
     }
 
+    /// How alerts name this gateway's machine. The host name is the second choice, because a container's is random.
+    fn machine(&self) -> String {
+        self.monitor.own_machine().unwrap_or_else(|| self.hostname.clone())
+    }
+
     fn receivers(&self) -> BTreeMap<String, Webhook> {
         receivers(self.gateway.control.last_known_targets())
     }
@@ -200,7 +205,7 @@ impl Alerts {
         let facts = self.monitor.facts();
         let health = assess(&facts);
         let mut observation =
-            message::observation(&health, facts.feeds.is_some(), &self.instance, &self.hostname);
+            message::observation(&health, facts.feeds.is_some(), &self.instance, &self.machine());
         let failures = unresolved_failures(facts.feeds.as_deref().unwrap_or_default()).into_iter();
         let to_alert =
             |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
@@ -256,7 +261,7 @@ impl Alerts {
         health: &ClusterHealth,
         report: &Report,
     ) -> bool {
-        let message = Message::new(alert, health, &self.hostname);
+        let message = Message::new(alert, health, &self.machine(), &self.hostname);
         let throttle = self.throttles.of(self.gateway.env(), webhook);
         let posted = async {
             let client = WebhookClient::new(self.gateway.env(), webhook)?.with_throttle(throttle.clone());

@@ -298,6 +298,13 @@ impl Monitor {
         move |abandoned| facts.loss_without(abandoned)
     }
 
+    /// The name of this gateway's machine. The gateways of a pool, and those that use the shared secret, have none.
+    pub(crate) fn own_machine(&self) -> Option<String> {
+        let pool = self.membership.cluster().pool();
+        let (roster, id) = (pool.trust().roster()?, pool.local_id());
+        roster.member(id).filter(|_| !roster.is_pool(id)).map(|member| member.name.clone())
+    }
+
     /// The cluster's time.
     pub fn now_ms(&self) -> u64 {
         self.membership.cluster().env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms())
