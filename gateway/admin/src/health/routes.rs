@@ -2,9 +2,14 @@
 
 use super::facts::Facts;
 use super::registrar::AddressScope;
+use hayloft_common::capability::OldMember;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{BridgedRoute, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The step after forwarding a port.
+pub(super) const ANNOUNCE_PORT: &str =
+    "set its rpc_public_addr (in a container: HAYLOFT_PUBLIC_ADDRESS, and -p 3901:3901)";
 
 /// A caller and the node that it calls. The caller `None` is this gateway.
 pub(super) type Pair = (Option<NodeId>, NodeId);
@@ -100,13 +105,32 @@ pub(super) fn halved_uplinks(facts: &Facts) -> Vec<String> {
     }
     let warning = |(zone, nodes): (&str, BTreeSet<NodeId>)| {
         format!(
-            "Uploads from zone {zone} get half of its uplink, because {} have no direct connection: a router prevents it, or a \
-             node is older than 0.5. Forward the RPC port (TCP 3901 by default) to one of them, and set its rpc_public_addr \
-             (HAYLOFT_PUBLIC_ADDRESS in a container).",
-            name_list(nodes.iter().map(|id| facts.name(*id)).collect())
+            "Uploads from zone {zone} get half of its uplink, because {} have no direct connection. {}",
+            name_list(nodes.iter().map(|id| facts.name(*id)).collect()),
+            direct_route_advice(facts, &nodes)
         )
     };
     closed.into_iter().map(warning).collect()
+}
+
+/// Why `nodes` reach each other only through a bridge, and how to change that.
+fn direct_route_advice(facts: &Facts, nodes: &BTreeSet<NodeId>) -> String {
+    let announced = nodes.iter().find(|id| has_public_address(facts, **id));
+    if let Some((id, address)) = announced.and_then(|id| Some((*id, facts.nodes.get(id)?.address.as_ref()?)))
+    {
+        return format!(
+            "{} announces {address}, which cannot be reached: check the router's port forwarding, the firewall, and a \
+             container's published ports.",
+            facts.name(id)
+        );
+    }
+    let has_old_node = facts.old_members().iter().any(|member| matches!(member, OldMember::Node { .. }));
+    let cause = if has_old_node {
+        "Nodes before 0.5 cannot open one: upgrade them, or"
+    } else {
+        "If this lasts for a minute, a router prevents it:"
+    };
+    format!("{cause} forward the RPC port (TCP 3901 by default) to one of them, and {ANNOUNCE_PORT}.")
 }
 
 /// Names the members that would lose contact, such as `lyon (01010101) and nice (02020202)`.

@@ -8,7 +8,7 @@ use super::feeds::feed_problems;
 use super::hosts::leave_requests;
 use super::problems::{NODE_DOWN, Problem, connection, problem};
 use super::recovery::recovery_warnings;
-use super::routes::{endpoint_names, halved_uplinks, sole_bridges};
+use super::routes::{ANNOUNCE_PORT, endpoint_names, halved_uplinks, sole_bridges};
 use super::shares::is_needed_for_rebuild;
 use super::space::forecasts;
 use super::spool::{nearly_full_spool, witness_status};
@@ -105,7 +105,7 @@ fn risks(facts: &Facts) -> Vec<(&'static str, String)> {
     all.extend(sole_bridges(facts).iter().map(|(bridge, pairs)| {
         let text = format!(
             "{} is a single point of failure: it is the only bridge between {}. Forward the RPC port of a second machine and \
-             set its rpc_public_addr (HAYLOFT_PUBLIC_ADDRESS in a container), or add a bridge with `hayloft invite NAME --bridge`.",
+             {ANNOUNCE_PORT}, or add a bridge with `hayloft invite NAME --bridge`.",
             facts.name(*bridge),
             endpoint_names(facts, pairs)
         );
