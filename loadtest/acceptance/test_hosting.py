@@ -194,3 +194,10 @@ def test_a_node_that_is_removed_with_its_data_does_not_say_to_wipe(homes: Homes)
     on(lyon, "leave").check_returncode()
     paris.ctl("remove", "lyon", "--yes", "--force")
     wait_for(lambda: re.search("(?s)Storage node: removed.*Do not wipe", on(lyon, "status").stdout))
+
+
+def test_a_host_sees_that_the_gateway_has_stopped(homes: Homes) -> None:
+    paris, lyon, _ = homes
+    wait_for(lambda: re.search(r"paris +gateway +last heard \d+ s ago", on(lyon, "status").stdout))
+    paris.daemons["gateway"].terminate()
+    wait_for(lambda: re.search("paris +gateway +stopped", on(lyon, "status").stdout))

@@ -9,6 +9,7 @@ use hayloft_common::config::bandwidth::human_rate;
 use hayloft_common::config::hosting::HostSettings;
 use hayloft_common::config::size::human_size;
 use hayloft_proto::admin::TransferRate;
+use hayloft_proto::membership::gateways;
 use hayloft_storage::hosting::status::{ClusterState, HostStatus, LeaveProgress, PeerConnection, SpaceUsage};
 use serde_json::json;
 
@@ -92,7 +93,9 @@ fn state(status: &HostStatus) -> String {
 
 fn connection(peer: &PeerConnection) -> String {
     if let Some(seconds) = peer.last_seen_secs_ago.filter(|_| peer.is_gateway) {
-        return format!("last heard {}", ago(seconds));
+        // A node reports this age for a gateway that has deregistered.
+        let has_stopped = seconds >= gateways::RETENTION.as_secs();
+        return if has_stopped { "stopped".to_owned() } else { format!("last heard {}", ago(seconds)) };
     }
     if !peer.is_connected {
         return peer.error.as_ref().map_or("DOWN".into(), |error| format!("DOWN: {error}"));
