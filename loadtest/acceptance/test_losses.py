@@ -92,6 +92,16 @@ def test_one_invitation_replaces_a_friends_machine(homes: list[Server], keep_dis
     wait_for(lambda: is_healthy(paris))
 
 
+def test_the_status_says_what_blocks_a_replacement(homes: list[Server]) -> None:
+    paris, lyon, _ = homes
+    paris.run("layout", "assign", "nantes", "--capacity", "500M")
+    destroy(lyon)
+    join(paris, lyon, "--replace")
+    wait_for(lambda: "hayloft layout revert --yes" in paris.run("status"))
+    paris.run("layout", "revert", "--yes")
+    check_recovered(paris)
+
+
 @pytest.mark.parametrize("keep_disk", [False, True])
 def test_the_first_machine_returns_with_the_recovery_key(homes: list[Server], keep_disk: bool) -> None:
     paris = homes[0]

@@ -279,6 +279,23 @@ def test_every_view_shows_the_same_figures(own_cluster: Cluster) -> None:
     assert health["summary"] in status and "3.0 MB (objects: 1, buckets: 1)" in status
 
 
+def test_only_open_uploads_count_as_unfinished(cluster: Cluster, s3: Any, bucket: str) -> None:
+    def unfinished_bytes() -> int:
+        listed = cluster.ctl("bucket", "list")
+        return int(next(entry for entry in listed if bucket in entry["globalAliases"])["size"]["uploadBytes"])
+
+    for completes in (True, False):
+        upload = {"Bucket": bucket, "Key": "a"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=bytes(100_000))["ETag"]}
+        wait_for(lambda: unfinished_bytes() >= 100_000)
+        if completes:
+            s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        else:
+            s3.abort_multipart_upload(**upload)
+        wait_for(lambda: unfinished_bytes() == 0, 10)
+
+
 def test_the_help_suggests_a_command_that_fails_when_degraded() -> None:
     text = subprocess.run([BIN / "hayloft", "health", "--help"], capture_output=True, text=True).stdout
     alerts = [line for line in text.splitlines() if "||" in line]

@@ -29,6 +29,7 @@ mod recovery;
 mod recovery_tests;
 mod registrar;
 mod removal;
+mod replacements;
 mod routes;
 #[cfg(test)]
 mod share_tests;
@@ -58,6 +59,7 @@ pub(super) use {
     problems::Problem,
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
+    replacements::{has_unrelated_changes, pending_replacements},
     routes::{bridged_routes, has_open_port},
     spool::suggest_witness,
     survey::{all_feeds, bucket_feed},

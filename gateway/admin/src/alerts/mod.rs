@@ -107,9 +107,8 @@ impl Alerts {
         self.gateway.env().now()
     }
 
-    /// How alerts name this gateway's machine. The host name is the second choice, because a container's is random.
     fn machine(&self) -> String {
-        self.monitor.own_machine().unwrap_or_else(|| self.hostname.clone())
+        self.monitor.own_machine(&self.hostname)
     }
 
     fn receivers(&self) -> BTreeMap<String, Webhook> {

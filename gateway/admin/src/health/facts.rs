@@ -30,6 +30,8 @@ const BLOCK_BACKLOG: u64 = 1000;
 pub struct Facts {
     pub layout: Arc<ActiveLayout>,
     pub staged: StagedChanges,
+    /// Each lost node that the gateways are replacing, with its successor.
+    pub replacements: BTreeMap<NodeId, NodeId>,
     /// There is a roster, but `rpc_secret` is still accepted.
     pub is_converting: bool,
     /// Whether this machine was set up by `hayloft recover`, and has not yet received the full roster from a surviving node.
@@ -290,7 +292,7 @@ impl Facts {
         let node = self.former_member(id).filter(|node| !node.connected)?;
         let last_epoch = node.report.as_ref().map_or(1, |report| report.status.epoch);
         is_forced_since(last_epoch, self.layout.epoch).then_some(
-            "If `force-new-cluster` left it behind, it may have writes that this cluster lacks, and giving it up loses them.",
+            "If `hayloft recover --last-survivor` or a forced layout left it behind, it may have writes that this cluster lacks, and giving it up loses them.",
         )
     }
 

@@ -2,6 +2,7 @@
 
 use super::tests::{apply, cluster, healthy_node, id, node, report, stop};
 use super::*;
+use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
 use hayloft_common::layout::Role;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::admin::{HealthStatus, NodeState};
@@ -93,6 +94,24 @@ fn a_punched_connection_frees_the_uplink_but_still_depends_on_its_bridge() {
     let health = assess(&facts);
     assert_eq!(health.warnings, warnings[..1]);
     assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
+}
+
+#[test]
+fn the_warning_about_a_halved_uplink_names_its_cause() {
+    let mut facts = with_open_ports(cluster(&[0, 1, 2], 3), &[0]);
+    facts.gateway_machines = [("m0".to_owned(), "z0".to_owned())].into();
+    let expect = |facts: &Facts, parts: &[&str]| {
+        let warning = routes::halved_uplinks(facts).concat();
+        assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
+    };
+    expect(&facts, &["a router prevents it", "-p 3901:3901"]);
+
+    let members = vec![OldMember::Node { id: id(2), host: "m2".into(), version: "0.4".into() }];
+    facts.unavailable = vec![UpgradeRequired { requirement: Capability::OriginOptions.into(), members }];
+    expect(&facts, &["upgrade them", "-p 3901:3901"]);
+
+    node(&mut facts, 1).address = Some("m1.example.org:3901".into());
+    expect(&facts, &["m1 (01010101) announces m1.example.org:3901, which cannot be reached"]);
 }
 
 #[test]
@@ -189,6 +208,12 @@ fn a_new_node_replaces_one_that_is_down_in_its_zone() {
         report(&mut facts, peer).peers.clear();
     }
     assert_eq!(commands(&facts), ["hayloft node replace m1 m3 --apply"]);
+
+    // An invitation with --replace needs no command, unless another machine's role is staged.
+    facts.replacements.insert(id(1), id(3));
+    assert!(next_steps(&facts)[0].text.ends_with("No action is needed.") && commands(&facts).is_empty());
+    join(&mut facts, 4);
+    assert_eq!(commands(&facts), ["revert --yes"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
 use super::locked::LockedBytes;
 use super::model::assess;
+use super::replacements::pending_replacements;
 use super::spool_trend::SpoolTrend;
 use super::survey::Survey;
 use crate::announce::Announcer;
@@ -298,11 +299,14 @@ impl Monitor {
         move |abandoned| facts.loss_without(abandoned)
     }
 
-    /// The name of this gateway's machine. The gateways of a pool, and those that use the shared secret, have none.
-    pub(crate) fn own_machine(&self) -> Option<String> {
+    /// Names this gateway's machine. The roster's name is preferred, because a container's `hostname` is random.
+    pub(crate) fn own_machine(&self, hostname: &str) -> String {
         let pool = self.membership.cluster().pool();
-        let (roster, id) = (pool.trust().roster()?, pool.local_id());
-        roster.member(id).filter(|_| !roster.is_pool(id)).map(|member| member.name.clone())
+        match pool.trust().roster().as_ref().and_then(|roster| roster.member(pool.local_id())) {
+            Some(member) if pool.trust().is_pool() => format!("{hostname} (pool {})", member.name),
+            Some(member) => member.name.clone(),
+            None => hostname.to_owned(),
+        }
     }
 
     /// The cluster's time.
@@ -359,8 +363,13 @@ impl Monitor {
             };
             (id, facts)
         };
+        let layout = cluster.layout();
         Facts {
-            layout: cluster.layout(),
+            replacements: roster
+                .as_ref()
+                .map(|roster| pending_replacements(roster, &layout))
+                .unwrap_or_default(),
+            layout,
             staged,
             is_converting: roster_accepting_secret.is_some() && !is_recovering,
             is_recovering,
@@ -490,7 +499,11 @@ impl Monitor {
     ) -> Result<(BucketCounters, Option<u64>), DomainError> {
         let control = &self.gateway.control;
         let (counters, settings) = futures::join!(control.counters(row), control.settings(row.id));
-        let counters = counters?;
+        let mut counters = counters?;
+        // The parts of a completed or aborted upload stay counted until a background job has deleted their rows.
+        if counters.uploads == 0 {
+            (counters.parts, counters.part_bytes) = (0, 0);
+        }
         let locked = match settings {
             Ok(settings) if settings.row.document(ObjectLock::NUMBER).is_none() => Some(0),
             _ => self.locked.of(self.membership.cluster(), row, counters.bytes, self.now_ms()).await,

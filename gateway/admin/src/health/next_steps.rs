@@ -2,6 +2,7 @@
 
 use super::capacity::size_of_disks;
 use super::facts::{Facts, zones_of};
+use super::replacements::has_unrelated_changes;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     Acks, ConsistencyMode, Layout, Partition, Role, ZoneRedundancy, read_quorum, risk,
@@ -43,8 +44,8 @@ fn skip_command(version: u64) -> String {
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if facts.is_recovering {
         let dial_advice = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
-        let key_advice = "If none appears, read this machine's logs: \"belongs to another cluster\" means that `hayloft recover` was given the \
-                   wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
+        let key_advice = "If none appears, read this machine's logs: \"belongs to another cluster\" means that the recovery used the \
+                   wrong recovery key, or needs --cluster-id. Repeat it with the right ones, in a container on an empty volume.";
         let address =
             facts.nodes.values().filter(|node| node.is_colocated).find_map(|node| node.address.as_deref());
         return vec![
@@ -95,7 +96,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         let text = format!("Start the storage node on {not_started}: it has joined, but is not connected.");
         steps.push(step(text, Vec::new()));
     }
-    if let Some(step) = after_recovery(facts, &roles) {
+    if let Some(step) = pending_replacement(facts).or_else(|| after_recovery(facts, &roles)) {
         steps.push(step);
     } else if is_leaving {
         steps.push(after_removal(facts, &roles, &unstaged));
@@ -103,6 +104,22 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         steps.extend(replacement(facts, &roles, &joined).or_else(|| after_joining(facts, &roles)));
     }
     steps
+}
+
+/// A gateway applies a replacement that was requested in advance, so the operator only has to remove obstacles.
+fn pending_replacement(facts: &Facts) -> Option<NextStep> {
+    let (old, new) = facts.replacements.iter().find(|(old, new)| {
+        facts.layout.newest().roles.contains_key(old) && facts.is_connected(**new) && has_live_majority(facts)
+    })?;
+    let (old, new) = (facts.name(*old), facts.name(*new));
+    Some(if has_unrelated_changes(facts) {
+        let text = format!(
+            "{new} cannot replace {old} while other layout changes are staged. Discard them, and repeat them after the replacement:"
+        );
+        step(text, vec!["hayloft layout revert --yes".to_owned()])
+    } else {
+        step(format!("{new} is about to replace {old}. No action is needed."), Vec::new())
+    })
 }
 
 /// After `hayloft recover`, suggests assigning a role to this machine's node and removing the lost gateway machines. `roles` includes the

@@ -143,7 +143,7 @@ fn warnings(
     let mut all: Vec<String> = address_warning(registrar).into_iter().collect();
     if is_member {
         all.push(format!(
-            "{} is a member already. This invitation adds only a gateway to it, with `hayloft join --no-storage`.",
+            "{} is a member already. This invitation adds only a gateway to it: use `hayloft join --no-storage`, or recreate its container with the token.",
             grant.name
         ));
     }

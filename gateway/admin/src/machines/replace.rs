@@ -2,7 +2,7 @@
 //!
 //! The roster records the intention, so any gateway continues it. The old node stays a member until its successor has all data.
 
-use crate::health::{Facts, has_live_majority, removal_risks};
+use crate::health::{Facts, has_live_majority, has_unrelated_changes, pending_replacements, removal_risks};
 use crate::{Admin, AdminError, AdminResult};
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -10,9 +10,7 @@ use hayloft_common::layout::Role;
 use hayloft_common::worker::{Next, Report, Worker};
 use hayloft_gateway_data::Gateway;
 use hayloft_proto::admin::{ApplyClusterLayout, EventKind};
-use hayloft_proto::machines;
 use hayloft_proto::roster::Roster;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,14 +60,13 @@ impl Worker<Gateway> for Replacements {
     async fn step(&self, _: &Arc<Gateway>, _: &Report) -> AdminResult<Next> {
         let (admin, layout) = (&self.0, self.0.membership.cluster().layout());
         let Some(roster) = admin.trust().roster() else { return Ok(Next::After(IDLE_INTERVAL)) };
-        let mut pending = machines::replacements(&roster);
-        pending.retain(|old, _| layout.is_empty() || layout.has_role(*old) || roster.member(*old).is_some());
+        let mut pending = pending_replacements(&roster, &layout);
         if pending.is_empty() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
         let is_connected = |node: &NodeId| admin.membership.cluster().pool().peer_stats(*node).connected;
         if pending.iter().any(|(old, new)| layout.newest().roles.contains_key(old) && is_connected(new)) {
-            Box::pin(admin.transfer_roles(&pending)).await?;
+            Box::pin(admin.transfer_roles()).await?;
         } else if !layout.is_changing() {
             let facts = admin.monitor.facts();
             pending.retain(|old, new| {
@@ -86,12 +83,12 @@ fn is_removable(facts: &Facts, node: NodeId) -> bool {
 }
 
 impl Admin {
-    async fn transfer_roles(&self, pending: &BTreeMap<NodeId, NodeId>) -> AdminResult<()> {
+    async fn transfer_roles(&self) -> AdminResult<()> {
         let (_, facts) = self.refresh().await;
         if !has_live_majority(&facts) {
             return Err(AdminError::unavailable(NO_MAJORITY));
         }
-        let newest = facts.layout.newest();
+        let (newest, pending) = (facts.layout.newest(), &facts.replacements);
         let (staged, mut wanted) = (facts.staged.apply_to(newest), newest.roles.clone());
         for (old, new) in pending.iter().filter(|(_, new)| facts.is_connected(**new)) {
             if let Some(role) = wanted.remove(old) {
@@ -102,19 +99,14 @@ impl Admin {
                 );
             }
         }
-        let involved: Vec<NodeId> = pending.keys().chain(pending.values()).copied().collect();
-        let is_other_change =
-            |node: &NodeId| !involved.contains(node) && staged.get(node) != newest.roles.get(node);
         if wanted == newest.roles {
             return Ok(());
-        } else if staged.keys().chain(newest.roles.keys()).any(is_other_change)
-            || facts.staged.parameters_for(newest) != newest.parameters
-        {
+        } else if has_unrelated_changes(&facts) {
             let text = "a machine cannot be replaced while other layout changes are staged: see `hayloft layout show`, and apply or revert them";
             return Err(AdminError::conflict("LayoutConflict", text));
         }
         let staging = self.layout.stage(|changes, stamp| {
-            for node in involved {
+            for node in pending.keys().chain(pending.values()).copied() {
                 match wanted.get(&node) {
                     role if role == newest.roles.get(&node) => changes.withdraw_role(node, stamp),
                     role => changes.stage_role(node, role.cloned(), stamp),
