@@ -27,7 +27,7 @@ const RETRY_PAUSES: [u64; 5] = [1, 2, 4, 8, 16];
 pub struct RestoreOptions {
     /// Name or id of the bucket, which may have been deleted
     bucket: String,
-    /// The point in time: a snapshot, a date in UTC (`2030-01-31`, `2030-01-31T12:00:00Z`), `yesterday`, or how long ago (`2h`, `3d`)
+    /// The point in time: a snapshot, a date in UTC (`2030-01-31`, `2030-01-31T12:00:00Z`), `now`, `yesterday`, or how long ago (`2h`, `3d`)
     #[arg(long, value_name = "TIME")]
     at: String,
     /// Restore only objects and K2V partition keys with this prefix

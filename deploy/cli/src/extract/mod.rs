@@ -80,7 +80,7 @@ fn execute(
                 ". Free some space, and run the same command to resume"
             } else if error.kind() == std::io::ErrorKind::PermissionDenied {
                 &format!(
-                    ". Give the directory to this user with `chown {}`",
+                    ". Give the directory to this user with `chown {}`; for a container, do that on its host",
                     rustix::process::geteuid().as_raw()
                 )
             } else {

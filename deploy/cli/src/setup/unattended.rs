@@ -250,8 +250,8 @@ impl Settings {
         if let (Some(roster), Ok(token)) = (self.machine()?.roster, token.expose().parse::<Token>()) {
             anyhow::ensure!(
                 token.is_for(roster.authority().root),
-                "{} already belongs to a cluster, and the join token is for another. To join, use an empty volume. To keep this \
-                 cluster, remove the token",
+                "{} already belongs to a cluster, and the join token is for another. To join, use an empty volume and empty --data \
+                 directories. To keep this cluster, remove the token",
                 self.dir.display()
             );
         }
