@@ -186,7 +186,8 @@ simulator)
     cargo test --profile checked --locked -p hayloft-loadtest --test all -- --ignored sim_seeds sim_planted
     step "new seeds"
     first=$(date +%s)
-    cargo run --profile checked --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"
+    # The program that the tests have built. `cargo run` would select other features, and compile everything again.
+    "$programs/../checked/hayloft-loadtest" sim --keep-going --seeds "$first..$((first + 500))"
     ;;
 fuzz) fuzz "${1:-60}" "${@:2}" ;;
 release) release_suites ;;
