@@ -125,22 +125,25 @@ async fn outage(env: &Env, session: &mut Session, timeline: &mut Timeline, site:
     };
     timeline.mark(DOWN_AT, format!("{site} down"));
     timeline.mark(UP_AT, "back".to_owned());
+    let start = env.now();
     let fault = async {
         sleep(DOWN_AT).await;
         emulator.apply(&Action::Cut(links.clone()));
         stopped.iter().try_for_each(|host| store.kill_storage(*host))?;
+        // On a busy machine this is later than planned.
+        let down_at = env.now().saturating_sub(start);
         sleep(UP_AT.saturating_sub(DOWN_AT)).await;
         emulator.apply(&Action::Heal(links.clone()));
         stopped.iter().try_for_each(|host| store.start_host(*host))?;
         let back = env.now();
         store.operator()?.wait_until_healthy().await?;
-        Ok(env.now().saturating_sub(back))
+        Ok((down_at, env.now().saturating_sub(back)))
     };
-    let (samples, recovery) = futures::future::try_join(timeline.run(PERIOD), fault).await?;
+    let (samples, (down_at, recovery)) = futures::future::try_join(timeline.run(PERIOD), fault).await?;
     let text = format!(
         "{what} for {:?}, {}. The status was healthy {:.0} s after its return.",
         UP_AT.saturating_sub(DOWN_AT),
-        describe_outage(&samples),
+        describe_outage(&samples, down_at),
         recovery.as_secs_f64()
     );
     report.answer(OUTAGE, Basis::Measured, text + remedy);
@@ -148,9 +151,9 @@ async fn outage(env: &Env, session: &mut Session, timeline: &mut Timeline, site:
 }
 
 /// A request that succeeds only after the site's return does not count as served.
-fn describe_outage(samples: &[Sample]) -> String {
+fn describe_outage(samples: &[Sample], down_at: Duration) -> String {
     let describe = |(kind, is_write)| {
-        let due = samples.iter().filter(|sample| sample.at > DOWN_AT && sample.at + LAST_REQUESTS < UP_AT);
+        let due = samples.iter().filter(|sample| sample.at > down_at && sample.at + LAST_REQUESTS < UP_AT);
         let due = due.filter(|sample| matches!(sample.operation, "put" | "delete") == is_write);
         let served = due.clone().filter(|sample| !sample.failed && sample.at + sample.took < UP_AT);
         let (all, times): (_, Vec<_>) =
@@ -273,19 +276,26 @@ async fn time_refill(env: &Env, session: &Session, host: usize, payload: u64) ->
 mod tests {
     use super::*;
 
+    fn sample((operation, at_ms, took_ms): (&'static str, u64, u64)) -> Sample {
+        let (at, took) = (Duration::from_millis(at_ms), Duration::from_millis(took_ms));
+        Sample { operation, at, took, bytes: 0, retried: false, failed: false }
+    }
+
     #[test]
     fn a_request_that_waits_for_the_sites_return_is_not_served() {
-        let sample = |(operation, ms)| Sample {
-            operation,
-            at: 2 * DOWN_AT,
-            took: Duration::from_millis(ms),
-            bytes: 0,
-            retried: false,
-            failed: false,
-        };
+        let samples = [("get", 4_000, 30), ("get", 4_000, 9_000), ("put", 4_000, 9_000)].map(sample);
         assert_eq!(
-            describe_outage(&[("get", 30), ("get", 9_000), ("put", 9_000)].map(sample)),
+            describe_outage(&samples, DOWN_AT),
             "1 of 2 reads succeeded (median 30 ms, slowest 30 ms), and NONE of 1 writes succeeded before its return"
+        );
+    }
+
+    #[test]
+    fn a_request_before_a_late_cut_is_not_part_of_the_outage() {
+        let samples = [("get", 2_100, 30), ("get", 4_000, 9_000), ("put", 4_000, 9_000)].map(sample);
+        assert_eq!(
+            describe_outage(&samples, Duration::from_millis(2_400)),
+            "NONE of 1 reads succeeded before its return, and NONE of 1 writes succeeded before its return"
         );
     }
 }
