@@ -70,7 +70,7 @@ macro_rules! planted {
 planted! {
     dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
     no_fsync: NoFsync, tiny(), "after a power cut";
-    older_database: OlderDatabaseTrusted, tiny(), "after OlderDatabase";
+    older_database: OlderDatabaseTrusted, Options { seed: 1, ..tiny() }, "after OlderDatabase";
     false_health: LagIgnored, tiny(), "as a copy, but it lacks";
     early_block_deletion: ReleaseEarly, run(18, BRIEF), "which is needed";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
@@ -88,7 +88,7 @@ planted! {
     cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
     drop_before_gone: DropBeforeTrimmed, run(0, BRIEF), "neither an event nor a gap";
     earlier_try_no_event: NoEventForEarlierAttempt, run(2, BRIEF), "neither an event nor a gap";
-    not_withdrawn: NotWithdrawn, run(15, BRIEF), "an event of the refused request";
+    not_withdrawn: NotWithdrawn, run(22, BRIEF), "an event of the refused request";
     trim_on_quorum: TrimOnQuorum, run(1, None), "P3: the reference";
     trim_ignores_references: TrimIgnoresReferences, run(2, None), "P3: the reference";
     trim_stale_answer: TrimStaleAnswer, run(18, None), "P3: the reference";

@@ -16,6 +16,9 @@ const JOINING: u64 = 1;
 /// A seed whose feed has a webhook and replication, and one whose feed is trimmed to a single event.
 const WITH_TARGETS: u64 = 5;
 const WITH_TRIMMING: u64 = 16;
+/// A seed that fills its disks, and one that restores from a recovery point.
+const FILLING: u64 = 1_001;
+const RESTORING: u64 = 1_001;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does, so a test's seed is only where the search for a suitable run begins.
 const SEARCHED_SEEDS: u64 = 100;
@@ -103,7 +106,7 @@ fn items_keep_concurrent_values_and_pollers_miss_nothing() {
 #[test]
 fn deleting_makes_a_full_cluster_writable_with_any_number_of_copies() {
     for copies in 1..=3 {
-        passes(Options { copies: Some(copies), fill: true, ..options(FIRST) }, &["space: writable again"]);
+        passes(Options { copies: Some(copies), fill: true, ..options(FILLING) }, &["space: writable again"]);
     }
 }
 
@@ -158,7 +161,7 @@ fn a_witness_works_with_a_key_rotation_and_k2v() {
 fn objects_are_extracted_from_recovery_points_with_coding_and_a_key_rotation() {
     let (encryption, redundancy) = (Some(Encryption::Rotation), Redundancy::Coding);
     passes(
-        Options { encryption, redundancy, points: true, nodes: Some(3), ..options(FIRST) },
+        Options { encryption, redundancy, points: true, nodes: Some(3), ..options(RESTORING) },
         &["points: objects extracted", "points: retained blocks read", "restore: restored"],
     );
 }
