@@ -54,7 +54,7 @@ print_times() {
     if [ "$1" = 0 ]; then end_step ""; else end_step " (failed)"; fi
     [ -z "$step_times" ] || printf '\n== minutes\n%s%s  in all\n' "$step_times" "$(duration $SECONDS)"
 }
-trap 'print_times $?' EXIT
+trap 'print_times $?; jobs -pr | xargs -r kill' EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
@@ -105,11 +105,21 @@ rust_tests() {
     cargo_test -p hayloft-loadtest --test all -- "${basic_seeds[@]}"
 }
 
-simulator_tests() {
+# Simulations run in virtual time, so they can run in the background on what the other steps leave idle.
+start_simulator_tests() {
     build --tests
-    step "simulator"
     install_nextest
-    cargo nextest run --locked --workspace -E 'package(hayloft-loadtest-sim) or test(/sim_(seeds|planted)::/)'
+    nice cargo nextest run --locked --workspace --test-threads num-cpus \
+        -E 'package(hayloft-loadtest-sim) or test(/sim_(seeds|planted)::/)' >"$programs/simulator.log" 2>&1 &
+    simulator=$!
+}
+
+finish_simulator_tests() {
+    step "the rest of the simulator"
+    local status=0
+    wait "$simulator" || status=$?
+    cat "$programs/simulator.log"
+    return $status
 }
 
 # Uses more processes than a small machine has cores, because the tests wait more than they compute. Records each test's duration
@@ -131,9 +141,10 @@ basic() {
 merge() {
     client_tools
     lint_scripts
+    start_simulator_tests
     lint_rust
-    simulator_tests
     client_tests merge --tier merge "$@"
+    finish_simulator_tests
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/docs/faults.md.
@@ -175,7 +186,7 @@ basic) basic "$@" ;;
 merge) merge "$@" ;;
 all) basic "$@"; merge "$@" ;;
 lint) python_tools requirements.txt; lint_scripts; lint_rust ;;
-rust) lint_rust; rust_tests; simulator_tests ;;
+rust) rust_tests; start_simulator_tests; lint_rust; finish_simulator_tests ;;
 clients) client_tools; build; client_tests clients "$@" ;;
 long) client_tools; build; client_tests release --tier release "$@" ;;
 reference) build; "$programs/hayloft" reference deploy/docs/reference ;;
