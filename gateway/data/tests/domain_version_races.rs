@@ -252,6 +252,26 @@ async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_batch_is_not_refused_for_one_hold_if_a_replica_has_stored_its_deletions() {
+    let (race, [held, old]) = Race::new().await;
+    let mut hold =
+        race.update(held, |metadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None }));
+    race.partial_attempt(&mut hold, [0, 2]).await;
+    // This put skips the attempt, but replica 0 keeps the attempt's row of the version.
+    race.finish(race.put(None), &[1, 2]).await.unwrap();
+    let mut batch: Request<'_, _> = Box::pin(async {
+        let deletions = [old, held].map(|version| deletion(KEY, Some(version)));
+        Ok(race.gateway().objects.remove_many(&race.bucket, deletions.into()).await)
+    });
+    // The batch does not see the hold until replica 0 refuses its rows.
+    race.step(&mut batch, "prepare", &[1, 2]).await;
+    race.step(&mut batch, "read_row", &[1, 2]).await;
+    let result = race.finish(batch, &[0, 1]).await.unwrap().remove(0).result;
+    assert!(!race.holders(old).contains(&1));
+    assert!(matches!(result, Ok(_) | Err(DomainError::AmbiguousConflict)), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_version_from_a_slow_clock_is_the_newest_after_the_tombstone_was_collected() {
     for length in [None, Some(CONTENT.len() as u64)] {
         let (race, [current, old]) = Race::new().await;

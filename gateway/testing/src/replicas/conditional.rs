@@ -175,8 +175,9 @@ impl Operation {
         };
         let shard = self.read.partition_key.clone();
         let sent = state.send("accept", move |replica| (replica.accept(&message), replica.marks(&shard)));
-        let (mut next, mut receipt) = (Next::Wait, Receipt::default());
+        let (mut next, mut receipt, mut refusal) = (Next::Wait, Receipt::default(), None);
         for (node, (reply, marks)) in sent.map_err(|e| self.failed(e))? {
+            let Ok(reply) = reply.map_err(|error| refusal = Some(error)) else { continue };
             if reply == cas::AcceptReply::Accepted {
                 receipt.add(marks);
             }
@@ -186,7 +187,10 @@ impl Operation {
                 return Ok(next);
             }
         }
-        Ok(self.fail_silent_nodes(&state, next))
+        match (self.fail_silent_nodes(&state, next), refusal) {
+            (Next::NoQuorum, Some(error)) => Err(self.failed(error)),
+            (next, _) => Ok(next),
+        }
     }
 
     /// Reports the replicas that have not replied as failed.

@@ -90,13 +90,18 @@ impl Replica {
         self.commit(|overlay| self.tables.prepare(overlay, request)).unwrap()
     }
 
-    pub(super) fn accept(&self, accept: &AcceptRow) -> AcceptReply {
+    pub(super) fn accept(&self, accept: &AcceptRow) -> Result<AcceptReply, StoreError> {
         self.commit(|overlay| {
-            let reply = self.tables.accept(overlay, accept, 0).unwrap();
-            if reply != AcceptReply::Accepted {
+            // A replica has no clock, so it enforces legal holds but no retention periods.
+            overlay.requested_at(Some(u64::MAX));
+            let reply = self.tables.accept(overlay, accept, 0);
+            if !matches!(reply, Ok(AcceptReply::Accepted)) {
                 overlay.discard();
             }
-            reply
+            reply.map_err(|error| match error {
+                TablesError::Locked { why } => StoreError::Locked(why),
+                error => panic!("{error}"),
+            })
         })
     }
 
