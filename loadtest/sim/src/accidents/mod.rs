@@ -164,6 +164,10 @@ struct Scenario<'a> {
 impl Scenario<'_> {
     async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
         let (world, live_versions) = (&self.ctx.world, self.operator.live_versions);
+        // Skip the rollback of a cluster that has shrunk to one copy: no other replica can detect or repair it.
+        if matches!(accident, Accident::RollBack(_)) && self.copies() == Some(1) {
+            return Ok(());
+        }
         let before = self.damage(accident)?;
         if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
             writer.forget();
@@ -291,13 +295,16 @@ impl Scenario<'_> {
         *is_forced || !nodes.is_empty() || !partitions.is_empty()
     }
 
+    fn copies(&self) -> Option<usize> {
+        let layout = self.ctx.world.running_gateway(0)?.membership.cluster().layout();
+        Some(layout.current.parameters.replication_factor)
+    }
+
     /// With two copies, one node serves reads alone. Only a peer can tell it of its rollback (`common/docs/data-safety.md`).
     fn has_only_rolled_back_copy(&self) -> bool {
         let world = &self.ctx.world;
         let running: Vec<HostId> = world.storage_hosts().filter(|host| world.is_up(*host)).collect();
-        let layout = world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout());
-        layout.is_some_and(|layout| layout.current.parameters.replication_factor == 2)
-            && matches!(running[..], [host] if self.images.contains_key(&host))
+        self.copies() == Some(2) && matches!(running[..], [host] if self.images.contains_key(&host))
     }
 
     async fn check_deleted(&self) -> anyhow::Result<()> {
