@@ -541,13 +541,16 @@ impl<V: Stamped> Proposer<V> {
         self.raise(above);
         if !self.tracker.done().any(|done| done == node) {
             self.refused.push(node);
-            if self.stage == Stage::Accepting(Accept::New)
-                && let Some(unacked) = self.unacked.last_mut()
-            {
-                unacked.refused(node);
-            }
+            self.not_stored_on(node);
         }
         self.fail(node)
+    }
+
+    /// Records that `node` will never store the new row that was sent under the current ballot, if one was.
+    pub fn not_stored_on(&mut self, node: NodeId) {
+        if let Some(unacked) = self.unacked.last_mut().filter(|unacked| unacked.stamp == self.ballot) {
+            unacked.refused(node);
+        }
     }
 
     /// Records that `node` failed to reply in the current phase.

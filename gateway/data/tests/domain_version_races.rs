@@ -8,7 +8,7 @@ use hayloft_common::env::Clock as _;
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway_data::{Bucket, DomainError, Gateway, Precondition, VersionName};
+use hayloft_gateway_data::{Bucket, DeleteOutcome, DomainError, Gateway, Precondition, VersionName};
 use hayloft_gateway_testing::fixtures::stopping::Watch;
 use hayloft_gateway_testing::fixtures::{body_of, bucket, config, md5_hex, put, put_of};
 use hayloft_gateway_testing::replicas::Replicas;
@@ -24,6 +24,10 @@ const QUORUMS: [[usize; 2]; 3] = [[0, 1], [1, 2], [0, 2]];
 
 /// A request that runs only while the script drives it.
 type Request<'a, T> = LocalBoxFuture<'a, Result<T, DomainError>>;
+
+fn hold(metadata: &mut ObjectMetadata) {
+    metadata.set_lock(Lock { legal_hold: Some(true), retention: None });
+}
 
 struct Race {
     store: Arc<Replicas>,
@@ -238,8 +242,6 @@ async fn an_update_of_a_deleted_version_repeats_its_abort_after_a_conflict() {
 #[tokio::test(start_paused = true)]
 async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_through() {
     let (race, [current, old]) = Race::new().await;
-    let hold =
-        |metadata: &mut ObjectMetadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None });
     race.finish(race.update(old, hold), &ALL).await.unwrap();
     let mut release = race.update(old, |metadata| metadata.set_lock(Lock::default()));
     race.partial_attempt(&mut release, [0, 2]).await;
@@ -252,23 +254,45 @@ async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_is_not_refused_for_one_hold_if_a_replica_has_stored_its_deletions() {
-    let (race, [held, old]) = Race::new().await;
-    let mut hold =
-        race.update(held, |metadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None }));
-    race.partial_attempt(&mut hold, [0, 2]).await;
-    // This put skips the attempt, but replica 0 keeps the attempt's row of the version.
-    race.finish(race.put(None), &[1, 2]).await.unwrap();
-    let mut batch: Request<'_, _> = Box::pin(async {
-        let deletions = [old, held].map(|version| deletion(KEY, Some(version)));
-        Ok(race.gateway().objects.remove_many(&race.bucket, deletions.into()).await)
+async fn a_deletion_is_not_refused_for_a_hold_if_another_replica_has_stored_it() {
+    for is_batch in [false, true] {
+        let (race, [held, old]) = Race::new().await;
+        race.partial_attempt(&mut race.update(held, hold), [0, 2]).await;
+        // This put skips the attempt, but replica 0 keeps the attempt's row of the version.
+        race.finish(race.put(None), &[1, 2]).await.unwrap();
+        let versions = if is_batch { vec![old, held] } else { vec![held] };
+        let mut delete: Request<'_, _> = Box::pin(async {
+            let deletions = versions.iter().map(|version| deletion(KEY, Some(*version))).collect();
+            Ok(race.gateway().objects.remove_many(&race.bucket, deletions).await)
+        });
+        // The deletion does not see the hold until replica 0 refuses its rows.
+        race.step(&mut delete, "prepare", &[1, 2]).await;
+        race.step(&mut delete, "read_row", &[1, 2]).await;
+        let outcomes = race.finish(delete, &[0, 1]).await.unwrap();
+        for (version, DeleteOutcome { result, .. }) in versions.iter().zip(outcomes) {
+            assert_eq!(race.holders(*version), [0, 2]);
+            assert!(matches!(result, Err(DomainError::Unavailable { is_unknown: true, .. })), "{result:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retried_put_succeeds_although_the_locked_version_of_its_first_attempt_stays() {
+    let (race, _) = Race::new().await;
+    let mut put: Request<'_, _> = Box::pin(async {
+        let mut put = put_of(&race.bucket, KEY, None);
+        hold(&mut put.metadata);
+        Ok(race
+            .gateway()
+            .objects
+            .put_if(put, None::<Precondition>, true, body_of(CONTENT, CONTENT.len()))
+            .await?
+            .version)
     });
-    // The batch does not see the hold until replica 0 refuses its rows.
-    race.step(&mut batch, "prepare", &[1, 2]).await;
-    race.step(&mut batch, "read_row", &[1, 2]).await;
-    let result = race.finish(batch, &[0, 1]).await.unwrap().remove(0).result;
-    assert!(!race.holders(old).contains(&1));
-    assert!(matches!(result, Ok(_) | Err(DomainError::AmbiguousConflict)), "{result:?}");
+    let first = race.partial_attempt(&mut put, [0, 1]).await;
+    race.finish(race.put(None), &[1, 2]).await.unwrap();
+    assert_ne!(race.finish(put, &[0, 1]).await.unwrap(), first);
+    assert_eq!(race.holders(first), [0]);
 }
 
 #[tokio::test(start_paused = true)]

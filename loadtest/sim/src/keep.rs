@@ -518,3 +518,31 @@ pub(super) async fn run(ctx: SimContext, records: VersionLog, client: usize, unt
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quiet::{GATEWAY, MINUTE, QuietCluster};
+    use hayloft_planted::{PlantedBug, PlantedBugs};
+
+    #[test]
+    fn nodes_refuse_a_deletion_for_certain_only_if_none_can_have_stored_it() {
+        for (delay, expected) in [(Duration::ZERO, Outcome::Refused), (MINUTE, Outcome::Unknown)] {
+            let cluster = QuietCluster::with(|knobs| {
+                knobs.versions = true;
+                knobs.domain.planted = PlantedBugs::default().with_if(PlantedBug::GatewayIgnoresLocks, true);
+            });
+            cluster.run(|ctx| async move {
+                let records = VersionLog::default();
+                let client = Actor { ctx: &ctx, records: &records, actor: "t", gateway: 0, key: "key" };
+                client.put(1, None).await;
+                let version = records.draw(client.key, &mut rng(0, "version")).unwrap();
+                client.set_legal_hold(version, true).await;
+                ctx.world.network.set_extra_delay(GATEWAY, 2, delay);
+                client.remove(version).await;
+                let outcome = records.keys.lock()[client.key].events.last().unwrap().outcome;
+                assert_eq!(outcome, expected, "{}", ctx.world.log.text());
+            });
+        }
+    }
+}

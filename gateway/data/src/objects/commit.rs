@@ -24,7 +24,7 @@ use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, shard_of};
 use super::types::{PutDone, VersionName};
-use super::versioned_write::{committed_version_id, is_in_order, new_version_row};
+use super::versioned_write::{committed_version_id, has_lock, is_in_order, new_version_row};
 use super::{Objects, change, checksums};
 use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
@@ -403,7 +403,8 @@ impl Objects {
             prepared.version.etag.clone_from(&stored.etag);
         }
         prepared.version.id = committed_version_id(write, attempts).unwrap_or(prepared.version.id);
-        self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await
+        let Prepared { bucket, key, version, .. } = prepared;
+        self.delete_other_attempts(bucket, key, attempts, version.id, has_lock(version)).await
     }
 
     /// Commits by the route [`Write::AddVersion`]. If nodes refuse the plain write, it becomes the first attempt of a

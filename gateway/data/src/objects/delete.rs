@@ -197,7 +197,7 @@ impl Objects {
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
         let marker = committed_version_id(&write, &plan.attempts);
         if let Some(id) = marker {
-            self.delete_other_attempts(bucket, key, &plan.attempts, id).await?;
+            self.delete_other_attempts(bucket, key, &plan.attempts, id, false).await?;
         }
         Ok(Deleted { marker: marker.map(VersionName::of) })
     }

@@ -121,15 +121,11 @@ impl Objects {
         }
         check_key(key)?;
         let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
-        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await {
-            Ok(Outcome::Committed(_)) => Ok(plan.sent.unwrap_or_default()),
-            // A read may have missed the versions while some node held the attempt. A node that refuses it for the lock of one
-            // version does not keep the others from storing the tombstones of all.
-            Ok(Outcome::Aborted(_)) | Err(DomainError::Locked { .. }) if plan.sent.is_some() => {
-                Err(DomainError::AmbiguousConflict)
-            }
-            Ok(Outcome::Aborted(result)) => result.map(|()| Vec::new()),
-            Err(error) => Err(error),
+        match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
+            Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
+            // A read may have missed the versions while some node held the attempt.
+            Outcome::Aborted(_) if plan.sent.is_some() => Err(DomainError::AmbiguousConflict),
+            Outcome::Aborted(result) => result.map(|()| Vec::new()),
         }
     }
 

@@ -35,12 +35,15 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
     object_row(bucket, key, write.stamp(), state)
 }
 
+/// Whether the version has Object Lock settings, in force or not.
+pub(super) fn has_lock(version: &ObjectVersion) -> bool {
+    version.detail.as_ref().is_some_and(|detail| detail.metadata.lock() != Lock::default())
+}
+
 /// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
 /// node that missed the lock can still enforce it.
 pub(super) fn lock_row(row: &ObjectRow) -> Option<ObjectRow> {
-    let detail = row.live().and_then(|version| version.detail.as_ref());
-    let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
-    is_locked.then(|| row.to_version_row().unwrap_or_else(|| row.clone()))
+    row.live().is_some_and(has_lock).then(|| row.to_version_row().unwrap_or_else(|| row.clone()))
 }
 
 /// Whether `id` keeps the key's versions in write order. It must be newer than every existing version, and no newer than this
@@ -90,6 +93,7 @@ impl Objects {
         key: &str,
         attempts: &[(Stamp, VersionId)],
         id: VersionId,
+        is_locked: bool,
     ) -> DomainResult<()> {
         let mut slots: Vec<Slot> = attempts
             .iter()
@@ -109,9 +113,8 @@ impl Objects {
             Step::commit(&rows)
         });
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await {
-            // A version that was created with a lock cannot be deleted. The duplicate stays, and the write has still
-            // succeeded.
-            Err(DomainError::Locked { .. }) => Ok(()),
+            // Nodes refuse to delete a locked duplicate. The write has still succeeded, and a retry would only add another.
+            Err(error) if is_locked || matches!(error, DomainError::Locked { .. }) => Ok(()),
             outcome => outcome.map(drop),
         }
     }

@@ -72,9 +72,7 @@ impl From<ConditionalError> for DomainError {
         match failed {
             ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::AmbiguousConflict,
             // As for a plain write, `NoSpace` does not promise that no node has stored the row.
-            ConditionalError { error: error @ (StoreError::Locked(_) | StoreError::NoSpace(_)), .. } => {
-                error.into()
-            }
+            ConditionalError { error: error @ StoreError::NoSpace(_), .. } => error.into(),
             ConditionalError { error, maybe_written: true } => Self::outcome_unknown(error),
             ConditionalError { error, .. } => error.into(),
         }

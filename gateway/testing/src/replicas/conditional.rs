@@ -177,7 +177,10 @@ impl Operation {
         let sent = state.send("accept", move |replica| (replica.accept(&message), replica.marks(&shard)));
         let (mut next, mut receipt, mut refusal) = (Next::Wait, Receipt::default(), None);
         for (node, (reply, marks)) in sent.map_err(|e| self.failed(e))? {
-            let Ok(reply) = reply.map_err(|error| refusal = Some(error)) else { continue };
+            let Ok(reply) = reply.map_err(|error| refusal = Some(error)) else {
+                self.proposer.not_stored_on(State::id(node));
+                continue;
+            };
             if reply == cas::AcceptReply::Accepted {
                 receipt.add(marks);
             }
@@ -188,7 +191,10 @@ impl Operation {
             }
         }
         match (self.fail_silent_nodes(&state, next), refusal) {
-            (Next::NoQuorum, Some(error)) => Err(self.failed(error)),
+            (Next::NoQuorum, Some(error)) => {
+                self.proposer.restart();
+                Err(self.failed(error))
+            }
             (next, _) => Ok(next),
         }
     }

@@ -179,6 +179,10 @@ impl<R> Attempt<R> {
         }
     }
 
+    pub(super) fn errors(&self) -> &[(NodeId, RpcError)] {
+        &self.errors
+    }
+
     /// The nodes whose calls have not ended.
     pub(super) fn pending(&self) -> impl Iterator<Item = NodeId> {
         self.called.iter().filter(|(_, has_ended)| !has_ended).map(|(node, _)| *node)

@@ -28,7 +28,7 @@ pub use put::{Put, put, put_with_block};
 pub use with_block::{SingleBlockWrite, await_quorum};
 
 use crate::cluster::Cluster;
-use crate::error::RpcError;
+use crate::error::{RemoteCode, RpcError};
 use crate::message::Message;
 use crate::message::cas::{AcceptRow, MarkDecided, PrepareRow, ReleasePromises};
 use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsReply};
@@ -472,9 +472,26 @@ impl Operation {
                 Err(_) => self.on_error(node, attempt.is_obsolete()),
             };
         }
+        if next == Next::NoQuorum {
+            self.settle_lock_refusal(&mut attempt).await;
+        }
         self.receipt = matches!(next, Next::Finished(_)).then_some(receipt);
         attempt.detach();
         Ok(self.end_phase(next, attempt).await?.unwrap_or(Next::Again))
+    }
+
+    /// If a node has refused the rows for an object lock, finds out whether the others have stored them. Nodes can disagree on a lock that
+    /// is still being written or just expiring, and the refusal is final only if none has.
+    async fn settle_lock_refusal<R>(&mut self, attempt: &mut Attempt<R>) {
+        let is_locked = |(_, error): &(NodeId, RpcError)| {
+            matches!(error, RpcError::Remote { code: RemoteCode::Locked, .. })
+        };
+        if attempt.errors().iter().any(is_locked) {
+            while attempt.next(Wait::HedgeDelay).await.is_some() {}
+            for (node, _) in attempt.errors().iter().filter(|(_, error)| !error.maybe_executed()) {
+                self.proposer.not_stored_on(*node);
+            }
+        }
     }
 
     /// Records that a call to `node` failed.
