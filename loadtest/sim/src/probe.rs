@@ -22,13 +22,14 @@ pub(super) async fn failed_writes(ctx: &SimContext, gateway: usize) -> Vec<&'sta
 }
 
 /// Whether a write succeeds. A gateway whose clock is behind can be left with an unknown outcome without any fault, and then repeats the write.
-/// In runs in which [`PlantedBug::NeverRepeat`] prevents that, this function repeats it once.
+/// In runs in which monotonic reads or [`PlantedBug::NeverRepeat`] prevent that, this function repeats it once, as a client would.
 async fn succeeds<F: Future<Output = bool>>(ctx: &SimContext, write: impl Fn() -> F) -> bool {
     let before = ambiguous_conflicts(ctx);
     if write().await {
         return true;
     }
-    let never_repeats = ctx.world.knobs.domain.planted.has(PlantedBug::NeverRepeat);
+    let knobs = &ctx.world.knobs;
+    let never_repeats = knobs.monotonic || knobs.domain.planted.has(PlantedBug::NeverRepeat);
     never_repeats && ambiguous_conflicts(ctx) > before && write().await
 }
 
@@ -46,12 +47,16 @@ mod tests {
     /// Node 0 refuses the outdated delete, node 1 stores it, and node 2 replies too late.
     #[test]
     fn an_ambiguous_delete_is_repeated_by_the_gateway_or_else_by_the_probe() {
-        for (versions, gateway_repeats) in [(true, true), (false, true), (true, false), (false, false)] {
+        let modes = [(false, false), (true, false), (false, true)];
+        for (versions, (monotonic, never_repeats)) in
+            [true, false].into_iter().flat_map(|v| modes.map(|mode| (v, mode)))
+        {
             let clocks = [Duration::from_hours(1), Duration::ZERO];
             let cluster = QuietCluster::with(|knobs| {
                 (knobs.victims, knobs.versions, knobs.rpc.max_bridged) = (None, versions, 0);
+                knobs.monotonic = monotonic;
             });
-            cluster.gateways(&clocks).repeat_overtaken(gateway_repeats).run(|ctx| async move {
+            cluster.gateways(&clocks).repeat_overtaken(!never_repeats).run(|ctx| async move {
                 assert!(ctx.delete("t", 1, "warm", false).await);
                 ctx.world.network.set_extra_delay(GATEWAY, 1, SECOND);
                 // A plain write in both kinds of bucket, so it leaves no lineage.
@@ -59,7 +64,7 @@ mod tests {
                 ctx.world.network.set_extra_delay(GATEWAY + 1, 2, 4 * SECOND);
                 let result =
                     (succeeds(&ctx, || ctx.delete("t", 1, "key", false)).await, ambiguous_conflicts(&ctx));
-                assert_eq!(result, (true, u64::from(!gateway_repeats)), "{}", ctx.world.log.text());
+                assert_eq!(result, (true, u64::from(monotonic || never_repeats)), "{}", ctx.world.log.text());
             });
         }
     }
