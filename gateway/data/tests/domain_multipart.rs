@@ -46,6 +46,20 @@ async fn complete(
 }
 
 #[tokio::test]
+async fn the_parts_of_a_completed_upload_are_not_counted_as_unfinished() {
+    let (_store, gateway, bucket) = setup_large(1);
+    let unfinished = async || {
+        let counters = gateway.control.counters(&bucket.row).await.unwrap();
+        (counters.uploads, counters.parts, counters.part_bytes)
+    };
+    let upload = begin(&gateway, &bucket, None).await;
+    let done = part(&gateway, &upload, 1, b"content").await;
+    assert_eq!(unfinished().await, (1, 1, 7));
+    complete(&gateway, &upload, vec![named(1, &done)]).await.unwrap();
+    assert_eq!(unfinished().await, (0, 0, 0));
+}
+
+#[tokio::test]
 async fn an_upload_becomes_one_object_of_the_parts_named() {
     let (store, gateway, bucket) = setup_large(1);
     let upload =

@@ -499,11 +499,7 @@ impl Monitor {
     ) -> Result<(BucketCounters, Option<u64>), DomainError> {
         let control = &self.gateway.control;
         let (counters, settings) = futures::join!(control.counters(row), control.settings(row.id));
-        let mut counters = counters?;
-        // The parts of a completed or aborted upload stay counted until a background job has deleted their rows.
-        if counters.uploads == 0 {
-            (counters.parts, counters.part_bytes) = (0, 0);
-        }
+        let counters = counters?;
         let locked = match settings {
             Ok(settings) if settings.row.document(ObjectLock::NUMBER).is_none() => Some(0),
             _ => self.locked.of(self.membership.cluster(), row, counters.bytes, self.now_ms()).await,

@@ -321,7 +321,12 @@ impl Control {
 
     #[boxed]
     pub async fn counters(&self, row: &BucketRow) -> DomainResult<BucketCounters> {
-        count_objects(&*self.rows.store, row).await
+        let mut counters = count_objects(&*self.rows.store, row).await?;
+        // The parts of a completed or aborted upload stay counted until a background job has deleted their rows.
+        if counters.uploads == 0 {
+            (counters.parts, counters.part_bytes) = (0, 0);
+        }
+        Ok(counters)
     }
 
     /// The totals of a bucket's K2V items. `None` if too few nodes answer in time.
