@@ -60,7 +60,7 @@ pub(super) use {
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     replacements::{has_unrelated_changes, pending_replacements},
-    routes::{bridged_routes, has_open_port},
+    routes::{ANNOUNCE_PORT, bridged_routes, has_open_port},
     spool::suggest_witness,
     survey::{all_feeds, bucket_feed},
     warnings::{layout_warnings, warnings},

@@ -8,7 +8,7 @@ use hayloft_proto::admin::{BridgedRoute, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The step after forwarding a port.
-pub(super) const ANNOUNCE_PORT: &str =
+pub(crate) const ANNOUNCE_PORT: &str =
     "set its rpc_public_addr (in a container: HAYLOFT_PUBLIC_ADDRESS, and -p 3901:3901)";
 
 /// A caller and the node that it calls. The caller `None` is this gateway.

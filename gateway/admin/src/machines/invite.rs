@@ -2,7 +2,7 @@
 //! invitation to the roster (the signed membership list).
 
 use super::{FULL_SCOPE, gateway_machines, replace};
-use crate::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
+use crate::health::{ANNOUNCE_PORT, AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::state::AdminCaller;
 use crate::{Admin, AdminError, AdminResult};
 use hayloft_common::config::size::format_duration;
@@ -179,8 +179,10 @@ impl Admin {
         }
         let witness_warnings = check_witness(&roles, &grant)?;
         let registrar = choose_registrar(&facts, &gateway_machines(&roster), &request.addresses).ok_or_else(|| {
-            let text = "no connected node has an address that a new machine could reach: start one, or forward a node's RPC port \
-                        and set its rpc_public_addr (HAYLOFT_PUBLIC_ADDRESS in a container), or give the address with --peer (`addresses`)";
+            let text = format!(
+                "no connected node has an address that a new machine could reach: start one, or forward a node's RPC port \
+                 and {ANNOUNCE_PORT}, or give the address with --peer (`addresses`)"
+            );
             AdminError::conflict("NoRegistrar", text)
         })?;
         let earlier: Vec<&Invitation> = machines::unused_invitations(&roster)
