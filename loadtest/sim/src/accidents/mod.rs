@@ -29,6 +29,7 @@ use super::world::{HostStatus, Image, World};
 use catalog::Catalog;
 use draw::Accident;
 use futures::future::OptionFuture;
+use hayloft_common::layout::ActiveLayout;
 use hayloft_gateway::data::DomainError;
 use hayloft_loadtest_core::history::Outcome;
 use hayloft_proto::admin::{HealthStatus, RepairType, ScrubCommand};
@@ -81,14 +82,17 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
         .await
         .map_err(|problem| anyhow::anyhow!("before any accident, {problem}"))?;
     sleep(REACTION_TIME).await;
-    let current_layout = || world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout());
-    let layout = current_layout();
+    let layout = current_layout(world);
     let live_versions = inventory::live_versions(world).await?;
     let operator = Operator { ctx, live_versions: &live_versions, confirmed: Confirmed::default() };
     let mut writer = Writer::new(unversioned.clone());
     let mut scenario = Scenario { ctx, operator, archive, unversioned, images, catalog };
     replica.as_mut().map(Replica::check).transpose()?;
     for accident in accidents {
+        // Skip the rollback of a cluster that has shrunk to one copy: no other replica can detect or repair it.
+        if matches!(accident, Accident::RollBack(_)) && copies(world) == Some(1) {
+            continue;
+        }
         world.log.event(FAULT, format!("accident: {accident:?}"));
         ctx.tally(&format!("accident: {}", accident.name()));
         Box::pin(scenario.step(*accident, &mut writer))
@@ -97,7 +101,7 @@ async fn run(ctx: &SimContext, store: Option<Arc<OtherStore>>, accidents: &[Acci
         replica.as_mut().map(Replica::check).transpose()?;
     }
     if let Some(layout) =
-        layout.filter(|layout| current_layout().is_some_and(|now| now.epoch == layout.epoch))
+        layout.filter(|layout| current_layout(world).is_some_and(|now| now.epoch == layout.epoch))
         && draw::are_tolerated(accidents)
         && scenario.operator.confirmed == Confirmed::default()
     {
@@ -141,6 +145,14 @@ async fn images_before_deletion(
     Ok(images)
 }
 
+fn current_layout(world: &World) -> Option<Arc<ActiveLayout>> {
+    world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout())
+}
+
+fn copies(world: &World) -> Option<usize> {
+    current_layout(world).map(|layout| layout.current.parameters.replication_factor)
+}
+
 fn restart_with_clock(world: &World, host: HostId, offset: i64) {
     let was_up = world.is_up(host);
     world.crash(host, true, 0);
@@ -164,10 +176,6 @@ struct Scenario<'a> {
 impl Scenario<'_> {
     async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
         let (world, live_versions) = (&self.ctx.world, self.operator.live_versions);
-        // Skip the rollback of a cluster that has shrunk to one copy: no other replica can detect or repair it.
-        if matches!(accident, Accident::RollBack(_)) && self.copies() == Some(1) {
-            return Ok(());
-        }
         let before = self.damage(accident)?;
         if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
             writer.forget();
@@ -295,16 +303,11 @@ impl Scenario<'_> {
         *is_forced || !nodes.is_empty() || !partitions.is_empty()
     }
 
-    fn copies(&self) -> Option<usize> {
-        let layout = self.ctx.world.running_gateway(0)?.membership.cluster().layout();
-        Some(layout.current.parameters.replication_factor)
-    }
-
     /// With two copies, one node serves reads alone. Only a peer can tell it of its rollback (`common/docs/data-safety.md`).
     fn has_only_rolled_back_copy(&self) -> bool {
         let world = &self.ctx.world;
         let running: Vec<HostId> = world.storage_hosts().filter(|host| world.is_up(*host)).collect();
-        self.copies() == Some(2) && matches!(running[..], [host] if self.images.contains_key(&host))
+        copies(world) == Some(2) && matches!(running[..], [host] if self.images.contains_key(&host))
     }
 
     async fn check_deleted(&self) -> anyhow::Result<()> {
