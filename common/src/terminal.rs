@@ -43,7 +43,7 @@ pub fn eprint(text: &str) {
     eprint!("{}", printable_lines(text));
 }
 
-/// As `println!`, with escaping.
+/// Prints a line with [`print()`].
 #[macro_export]
 macro_rules! outln {
     ($($format:tt)+) => { $crate::terminal::print_line(&format!($($format)+)) };
@@ -57,7 +57,7 @@ macro_rules! errln {
 
 #[doc(hidden)]
 pub fn print_line(text: &str) {
-    println!("{}", printable_lines(text));
+    print(&format!("{text}\n"));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::{coverage, meta};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use hayloft_common::env::Env;
+use hayloft_common::outln;
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -221,7 +222,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     let done = shared.done.into_inner();
     if to - from > 1 {
         let real = clock.now().saturating_sub(start).as_secs_f64();
-        println!(
+        outln!(
             "{} seeds, {} requests ({} done), {:.1} virtual hours in {real:.1} s on {jobs} threads: {:.1} seeds/s",
             done.seeds,
             done.requests,
@@ -230,11 +231,11 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
             done.seeds as f64 / real
         );
         if !args.shares {
-            println!("{}", coverage::describe((from..from + done.seeds).map(|seed| args.options(seed))));
+            outln!("{}", coverage::describe((from..from + done.seeds).map(|seed| args.options(seed))));
         }
     }
     for (name, count) in done.counts.iter().filter(|(name, _)| args.verbose > 0 || is_event(name)) {
-        println!("  {count:>8} {name}");
+        outln!("  {count:>8} {name}");
     }
     let failed = done.failed;
     if failed.is_empty() {
@@ -327,7 +328,7 @@ impl SharedState<'_> {
             &report.hash()[..16]
         );
         if self.args.each || self.args.seed.is_some() || !report.passed() {
-            progress.suspend(|| println!("{line}"));
+            progress.suspend(|| outln!("{line}"));
         }
         if let Some(path) = &self.args.log
             && let Err(error) = std::fs::write(path, &report.log)
@@ -335,7 +336,7 @@ impl SharedState<'_> {
             progress.suspend(|| eprintln!("cannot write {}: {error}", path.display()));
         }
         if !report.passed() {
-            progress.suspend(|| println!("{}replay with: {}\n", report.explain(3), self.args.replay(seed)));
+            progress.suspend(|| outln!("{}replay with: {}\n", report.explain(3), self.args.replay(seed)));
             done.failed.insert(seed);
             progress.set_message(format!("{} failed", done.failed.len()));
             self.stop.fetch_or(!self.args.keep_going, Ordering::Relaxed);
@@ -355,7 +356,7 @@ pub fn run_meta(args: &MetaArgs) -> anyhow::Result<()> {
         if local_hash != child_hash {
             bail!("seed {seed}: this process and two others differ: {local_hash} and {child_hash}");
         }
-        println!("seed {seed}: four runs, one log {local_hash}");
+        outln!("seed {seed}: four runs, one log {local_hash}");
     }
     Ok(())
 }
