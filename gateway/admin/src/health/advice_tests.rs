@@ -18,6 +18,23 @@ fn a_former_node_is_needed_while_members_lack_blocks() {
 }
 
 #[test]
+fn blocks_are_not_given_up_while_a_disk_is_missing() {
+    for is_missing in [false, true] {
+        let mut facts = cluster(&[0], 1);
+        let report = report(&mut facts, 0);
+        report.lost_blocks = 1;
+        if is_missing {
+            let disk = &mut report.status.disks[0];
+            (disk.healthy, disk.health) = (false, "offline: is the disk mounted?".into());
+        }
+        let health = format!("{:?}", assess(&facts));
+        for text in ["block purge", "Some of your data is lost"] {
+            assert_eq!(health.contains(text), !is_missing, "{health}");
+        }
+    }
+}
+
+#[test]
 fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
     let mut facts = cluster(&[0], 1);
     facts.nodes.insert(id(1), healthy_node(1));

@@ -175,6 +175,10 @@ pub(super) fn is_lagging(report: &NodeReport) -> bool {
     report.evidence.as_ref().is_some_and(|evidence| !evidence.is_current)
 }
 
+pub(super) fn is_unmounted(health: &str) -> bool {
+    health.contains("mounted")
+}
+
 pub(super) fn is_full(disk: &DiskStatus) -> bool {
     disk.health.starts_with("full")
 }
@@ -468,6 +472,11 @@ impl Facts {
     /// The highest count of lost blocks on any one node. Nodes mostly lack the same ones, so the counts are not added.
     pub(super) fn lost_blocks(&self) -> u64 {
         self.reports().map(|report| report.lost_blocks).max().unwrap_or(0)
+    }
+
+    /// Whether a node lacks a disk that may only be unmounted. Its blocks count as lost until it returns or is replaced.
+    pub(super) fn has_missing_disk(&self) -> bool {
+        self.reports().flat_map(|report| &report.status.disks).any(|disk| is_unmounted(&disk.health))
     }
 
     pub(super) fn state(&self, id: NodeId) -> NodeState {

@@ -4,8 +4,8 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{
-    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_lagging, is_writable,
-    stuck_blocks,
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_lagging, is_unmounted,
+    is_writable, stuck_blocks,
 };
 use super::next_steps::has_live_majority;
 pub(crate) use super::problem::Problem;
@@ -97,13 +97,15 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         (None, Some(names)) => format!("First bring back {names}, which may still have them. "),
         (None, None) => String::new(),
     };
+    let last_step = if facts.has_missing_disk() {
+        "Mount any disk that is missing: it may still have them. In a container, check its volumes."
+    } else {
+        "`hayloft block errors` lists them, `hayloft block info` names their objects, and `hayloft block purge` gives them up."
+    };
     Some(problem(
         UNREADABLE_OBJECT,
         "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
-        format!(
-            "Blocks: at least {count}. {first_step}{repair}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
-             info` names their objects, and `hayloft block purge` gives them up."
-        ),
+        format!("Blocks: at least {count}. {first_step}{repair}{last_step}"),
     ))
 }
 
@@ -124,7 +126,7 @@ fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
     } else if facts.is_site_isolated() {
         "No other site can be reached, so check this site's internet connection and any bridge first. Do not remove the node: \
          the other sites may be working. Buckets with offline reads can still be read here. If the other sites are destroyed, \
-         see \"Recover from the loss of quorum\" in the manual."
+         `hayloft recover --last-survivor` shows what would be lost: see \"Recover from the loss of quorum\" in the manual."
     } else if is_needed_for_rebuild(facts, id) {
         "Bring it back, and keep its disks: the other nodes cannot rebuild all data without it. Do not remove or replace it \
          unless its disks are destroyed."
@@ -135,7 +137,8 @@ fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
          then restart the storage service. If the node stays down, read that service's log."
     } else if !has_live_majority(facts) {
         "Check that the machine and its network are up, and keep its disks: without a majority, no node can be replaced. If the nodes \
-         that are down are destroyed, see \"Recover from the loss of quorum\" in the manual."
+         that are down are destroyed, `hayloft recover --last-survivor` shows what would be lost: see \"Recover from the loss \
+         of quorum\" in the manual."
     } else if facts.is_machine(id) {
         "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
          returns. If it is gone for good, run `hayloft invite NAME --replace`, or `hayloft remove NAME --yes` to do without it."
@@ -326,7 +329,7 @@ fn unwritable_disk(path: &str, node: &str, health: &str) -> Problem {
         let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
         return problem(DISK_RETIRED, format!("{subject} is configured as read-only."), advice);
     }
-    let (what, advice) = if cause.contains("mounted") {
+    let (what, advice) = if is_unmounted(cause) {
         (
             "is not mounted, or was emptied",
             "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \

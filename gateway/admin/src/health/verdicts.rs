@@ -94,6 +94,9 @@ fn counted(count: usize, noun: &str) -> String {
 fn data(facts: &Facts, zone_losses: Option<usize>) -> String {
     let layout = facts.layout.read_layout();
     match (zone_losses, survivable_losses(facts, |id| id)) {
+        _ if facts.lost_blocks() > 0 && facts.has_missing_disk() => {
+            "Some of your data cannot be read while a disk is missing.".to_owned()
+        }
         _ if facts.lost_blocks() > 0 => "Some of your data is lost.".to_owned(),
         _ if facts.failed_verifications().next().is_some() => "Some of your data may be damaged.".to_owned(),
         (None, _) => "A complete copy of your data cannot be confirmed at present.".to_owned(),
