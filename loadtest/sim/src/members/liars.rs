@@ -90,23 +90,28 @@ async fn send<M: Message>(
     call(&ctx.world, from, to, message).await?.ok().map(|()| M::NAME)
 }
 
+/// Whether the host is running, and its roster requires signatures both in memory and on disk.
+fn requires_signatures(world: &World, host: HostId) -> bool {
+    world.membership(host).is_some_and(|member| member.cluster().pool().trust().requires_signatures())
+        && world
+            .roster_disk(host)
+            .load()
+            .ok()
+            .flatten()
+            .is_some_and(|saved| saved.roster.requires_signatures())
+}
+
 async fn watch(world: World, until: Duration) {
     let lies = &world.lies;
     loop {
         for (host, member) in world.hosts().filter_map(|host| Some((host, world.membership(host)?))) {
-            let is_saved = || {
-                world
-                    .roster_disk(host)
-                    .load()
-                    .ok()
-                    .flatten()
-                    .is_some_and(|saved| saved.roster.requires_signatures())
-            };
+            // The gateways of a pool share one ID, so a lie to one of them may reach any.
+            let mut with_same_id = world.hosts().filter(|other| world.id(*other) == world.id(host));
             if lies.verifies_signatures(world.id(host)) {
                 for belief in false_beliefs(&world, host, &member) {
                     lies.report(&format!("{} {belief}", world.name(host)));
                 }
-            } else if member.cluster().pool().trust().requires_signatures() && is_saved() {
+            } else if with_same_id.all(|other| requires_signatures(&world, other)) {
                 lies.add_verifier(world.id(host));
             }
         }

@@ -203,6 +203,27 @@ fn a_cluster_switches_to_signatures_in_the_middle_of_a_layout_change() {
 }
 
 #[test]
+fn a_pool_gets_no_lies_until_all_its_gateways_require_signatures() {
+    let change = |knobs: &mut Knobs| {
+        (knobs.members.kind, knobs.members.signatures) = (Members::Roster, Signatures::Later);
+        (knobs.members.has_pool, knobs.members.liars, knobs.victims) = (true, vec![LYING_NODE], None);
+    };
+    QuietCluster::with(change).gateways(&[Duration::ZERO; 3]).run(|ctx| async move {
+        let world = &ctx.world;
+        let late = world.gateway_hosts().end - 1;
+        assert_eq!(world.id(late), world.id(late - 1));
+        start_byzantine_faults(&ctx, Lying::Always, Duration::MAX);
+        world.crash(late, true, 0);
+        require_signatures(world, &mut world.rng("test")).await;
+        sleep(MINUTE).await;
+        assert!(world.membership(late - 1).unwrap().cluster().pool().trust().requires_signatures());
+        assert!(!world.lies.verifies_signatures(world.id(late)));
+        world.start(late);
+        wait_until("the pool is lied to", MINUTE, || world.lies.verifies_signatures(world.id(late))).await;
+    });
+}
+
+#[test]
 fn a_cluster_switches_to_signatures_while_half_of_its_nodes_are_behind() {
     with_liars(Signatures::Later, None, |ctx| async move {
         let (world, behind) = (&ctx.world, [2, SPARE]);
