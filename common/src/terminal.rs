@@ -43,7 +43,7 @@ pub fn eprint(text: &str) {
     eprint!("{}", printable_lines(text));
 }
 
-/// Prints a line with [`print()`].
+/// As `println!`, with escaping. A closed pipe is not an error.
 #[macro_export]
 macro_rules! outln {
     ($($format:tt)+) => { $crate::terminal::print_line(&format!($($format)+)) };

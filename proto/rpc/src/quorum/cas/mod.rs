@@ -24,7 +24,7 @@ mod put;
 mod with_block;
 
 pub use companions::CompanionRows;
-pub use put::{Put, put, put_with_block};
+pub use put::{Put, RefusedWrite, put, put_with_block};
 pub use with_block::{SingleBlockWrite, await_quorum};
 
 use crate::cluster::Cluster;
@@ -39,7 +39,7 @@ use crate::quorum::writes::{self, Verdict};
 use bytes::Bytes;
 use hayloft_common::cas::{
     self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Lineage, Next, Prepared, Proposer,
-    ReplicaSets, RowStamp, Stamped as _, UnackedWrite, Wanted,
+    ReplicaSets, RowStamp, Stamped as _, Wanted,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -84,40 +84,6 @@ pub enum StepOutcome {
     Row,
     /// The operation has ended.
     Finished(End),
-}
-
-/// A plain write that was refused as outdated, but that some replicas may have stored. Passing it to [`Operation::new`] resolves its
-/// outcome before it is retried.
-#[derive(Clone, Debug)]
-pub struct RefusedWrite {
-    pub stamp: Stamp,
-    /// For each row, the nodes that may have stored it.
-    pub unacked_rows: Vec<UnackedWrite>,
-    /// The rows that were written in one transaction with the first row.
-    pub companions: Vec<RowBytes>,
-}
-
-impl RefusedWrite {
-    /// Describes a write of `rows` that was refused as outdated, with the nodes that may have stored each row. Returns `None` if there is
-    /// nothing to resolve, because no node stored a row on which a conditional write could have built.
-    pub fn new(stamp: Stamp, unacked_rows: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
-        let may_be_stored = |(row, unacked): (&RowBytes, &UnackedWrite)| {
-            cas::supports_cas(row.table) && !unacked.all_refused()
-        };
-        let companions = || rows.get(1..).unwrap_or_default().to_vec();
-        rows.iter().zip(&unacked_rows).any(may_be_stored).then(|| Self {
-            stamp,
-            companions: companions(),
-            unacked_rows,
-        })
-    }
-
-    /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`].
-    #[must_use]
-    pub fn for_row(&self, n: usize) -> Self {
-        let unacked_rows = self.unacked_rows.get(n).into_iter().cloned().collect();
-        Self { stamp: self.stamp, unacked_rows, companions: Vec::new() }
-    }
 }
 
 /// One conditional write, across all its attempts.

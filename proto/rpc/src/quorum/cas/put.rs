@@ -1,7 +1,6 @@
 //! Plain (unconditional) writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused
 //! write can be retried without being applied twice.
 
-use super::RefusedWrite;
 use super::with_block::{self, DeferredRowSender, SingleBlockWrite};
 use crate::cluster::Cluster;
 use crate::message::block::PutBlock;
@@ -11,7 +10,7 @@ use crate::quorum::error::QuorumError;
 use crate::quorum::feed::Receipt;
 use crate::quorum::relay::Relay;
 use bytes::Bytes;
-use hayloft_common::cas::{ReplicaSets, UnackedWrite};
+use hayloft_common::cas::{self, ReplicaSets, UnackedWrite};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::QuorumState;
@@ -29,6 +28,40 @@ pub enum Put {
     /// The caller must then pass `tried` to an [`Operation`](super::Operation) whose condition always holds, which applies the write
     /// only once.
     Outdated { newest: Stamp, tried: Option<RefusedWrite> },
+}
+
+/// A plain write that was refused as outdated, but that some replicas may have stored. Passing it to [`Operation::new`](super::Operation::new) resolves its
+/// outcome before it is retried.
+#[derive(Clone, Debug)]
+pub struct RefusedWrite {
+    pub stamp: Stamp,
+    /// For each row, the nodes that may have stored it.
+    pub unacked_rows: Vec<UnackedWrite>,
+    /// The rows that were written in one transaction with the first row.
+    pub companions: Vec<RowBytes>,
+}
+
+impl RefusedWrite {
+    /// Describes a write of `rows` that was refused as outdated, with the nodes that may have stored each row. Returns `None` if there is
+    /// nothing to resolve, because no node stored a row on which a conditional write could have built.
+    pub fn new(stamp: Stamp, unacked_rows: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
+        let may_be_stored = |(row, unacked): (&RowBytes, &UnackedWrite)| {
+            cas::supports_cas(row.table) && !unacked.all_refused()
+        };
+        let companions = || rows.get(1..).unwrap_or_default().to_vec();
+        rows.iter().zip(&unacked_rows).any(may_be_stored).then(|| Self {
+            stamp,
+            companions: companions(),
+            unacked_rows,
+        })
+    }
+
+    /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`](super::Operation).
+    #[must_use]
+    pub fn for_row(&self, n: usize) -> Self {
+        let unacked_rows = self.unacked_rows.get(n).into_iter().cloned().collect();
+        Self { stamp: self.stamp, unacked_rows, companions: Vec::new() }
+    }
 }
 
 /// Tracks which nodes may have stored each row of a plain write.
