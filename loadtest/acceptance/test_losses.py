@@ -139,6 +139,27 @@ def test_the_last_survivor_continues_with_buckets_and_keys(homes: list[Server], 
     check_recovered(survivor)
 
 
+def test_nothing_is_purged_while_a_disk_is_missing(new_server: NewServer) -> None:
+    server = new_server()
+    disks = [server.dir.with_suffix(f".disk{n}") for n in range(2)]
+    server.options += ["--capacity=1G", *(f"--data={path}" for path in disks)]
+    server.start(**KEY, HAYLOFT_BUCKETS="photos").ready()
+    put(server.client(), FILES)
+    server.stop()
+    unmounted = disks[1].rename(disks[1].with_suffix(".unmounted"))
+    disks[1].mkdir()
+    server.start().ready()
+
+    def unreadable_blocks() -> list[str]:
+        return [error["blockHash"] for errors in ask(server, "block", "errors")["success"].values() for error in errors]
+
+    wait_for(unreadable_blocks)
+    assert f"{disks[1]} of" in server.run("block", "purge", *unreadable_blocks(), "--yes", code=1)
+    server.stop()
+    unmounted.replace(disks[1])
+    assert objects(server.start().ready().client()) == FILES
+
+
 def test_a_volume_of_another_cluster_than_the_key_says_so(new_server: NewServer) -> None:
     servers = [new_server(name).start().ready() for name in ("one", "two")]
     keys = [server.run("recovery-key", "export").strip() for server in servers]

@@ -283,7 +283,9 @@ fn accept_disk(config: &StorageConfig, path: &Path, env: &Env) -> anyhow::Result
     // The metadata of a running node is locked, and that of a moved one knows the disk by another path.
     if accepted.is_err() && !path.join(MARKER).exists() {
         daemon::initialize_disk(config, path, env)?;
-        outln!("{display_path} is now a new disk. The node fills it from the other copies while it runs.");
+        outln!(
+            "{display_path} is now a new disk. The node fills it while it runs, if other nodes have copies."
+        );
         return Ok(());
     }
     match accepted.with_context(|| format!("{display_path} is a Hayloft disk already, so nothing is left to do; `hayloft status` names any failed disk. What follows matters only for adopting another node's disk"))? {

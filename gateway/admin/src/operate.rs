@@ -275,7 +275,13 @@ impl Admin {
     /// snapshot protects is kept, and its loss is acknowledged.
     pub(super) async fn purge_blocks(&self, call: &Call) -> AdminResult<PurgedBlocks> {
         let blocks: BTreeSet<Hash> = call.json()?;
-        let connected: Vec<NodeId> = (self.monitor.facts().nodes.iter())
+        let facts = self.monitor.facts();
+        if let Some(disk) = facts.missing_disk() {
+            return Err(AdminError::unavailable(format!(
+                "nothing was purged, because {disk} is missing, and may have these blocks. Mount it, or first replace it as `hayloft status` advises"
+            )));
+        }
+        let connected: Vec<NodeId> = (facts.nodes.iter())
             .filter(|(_, node)| node.connected && !node.removed && !node.bridge_only)
             .map(|(id, _)| *id)
             .collect();

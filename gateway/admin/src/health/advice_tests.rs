@@ -28,7 +28,7 @@ fn blocks_are_not_given_up_while_a_disk_is_missing() {
             (disk.healthy, disk.health) = (false, "offline: is the disk mounted?".into());
         }
         let health = format!("{:?}", assess(&facts));
-        for text in ["block purge", "Some of your data is lost"] {
+        for text in ["block purge", "is lost.", "are lost"] {
             assert_eq!(health.contains(text), !is_missing, "{health}");
         }
     }

@@ -474,9 +474,12 @@ impl Facts {
         self.reports().map(|report| report.lost_blocks).max().unwrap_or(0)
     }
 
-    /// Whether a node lacks a disk that may only be unmounted. Its blocks count as lost until it returns or is replaced.
-    pub(super) fn has_missing_disk(&self) -> bool {
-        self.reports().flat_map(|report| &report.status.disks).any(|disk| is_unmounted(&disk.health))
+    /// Names a disk that a node lacks, but that may only be unmounted. Its blocks count as lost until it returns or is replaced.
+    pub(crate) fn missing_disk(&self) -> Option<String> {
+        self.reports_by_node().find_map(|(id, report)| {
+            let disk = report.status.disks.iter().find(|disk| is_unmounted(&disk.health))?;
+            Some(format!("disk {} of {}", disk.path, self.name(id)))
+        })
     }
 
     pub(super) fn state(&self, id: NodeId) -> NodeState {

@@ -264,7 +264,10 @@ fn summary(
                 total - stats.with_quorum
             )
         }
-        _ if facts.lost_blocks() > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
+        _ if facts.lost_blocks() > 0 => match facts.missing_disk() {
+            Some(disk) => format!("Some objects cannot be read, and {disk} is missing."),
+            None => "Some objects cannot be read: blocks of them are lost.".to_owned(),
+        },
         _ if !encryption::recent_rejections(facts).is_empty() => {
             "Rows were rejected. Data without a genuine copy on other nodes can be neither read nor counted."
                 .to_owned()

@@ -97,7 +97,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         (None, Some(names)) => format!("First bring back {names}, which may still have them. "),
         (None, None) => String::new(),
     };
-    let last_step = if facts.has_missing_disk() {
+    let last_step = if facts.missing_disk().is_some() {
         "Mount any disk that is missing: it may still have them. In a container, check its volumes."
     } else {
         "`hayloft block errors` lists them, `hayloft block info` names their objects, and `hayloft block purge` gives them up."

@@ -94,7 +94,7 @@ fn counted(count: usize, noun: &str) -> String {
 fn data(facts: &Facts, zone_losses: Option<usize>) -> String {
     let layout = facts.layout.read_layout();
     match (zone_losses, survivable_losses(facts, |id| id)) {
-        _ if facts.lost_blocks() > 0 && facts.has_missing_disk() => {
+        _ if facts.lost_blocks() > 0 && facts.missing_disk().is_some() => {
             "Some of your data cannot be read while a disk is missing.".to_owned()
         }
         _ if facts.lost_blocks() > 0 => "Some of your data is lost.".to_owned(),
@@ -126,6 +126,9 @@ fn service(facts: &Facts, stats: &PartitionStats, redundancy: Redundancy) -> Str
         _ if facts.encryption.lacks_keys => "S3 is down at this gateway.".to_owned(),
         _ if stats.with_read_quorum == 0 => "S3 is down.".to_owned(),
         _ if stats.with_read_quorum < stats.partitions => "S3 is down for a part of your data.".to_owned(),
+        _ if stats.with_write_quorum < stats.partitions && facts.lost_blocks() > 0 => {
+            "S3 cannot serve some objects, and uploads fail.".to_owned()
+        }
         _ if stats.with_write_quorum < stats.partitions => "S3 serves reads, but uploads fail.".to_owned(),
         (0, Some(zone)) => format!("S3 stops while {zone} is down."),
         (0, None) if redundancy.zones_up < redundancy.zones => {
