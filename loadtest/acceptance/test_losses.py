@@ -123,7 +123,9 @@ def test_the_last_survivor_continues_with_buckets_and_keys(homes: list[Server], 
     wait_for(lambda: "This abandons" in survivor.run(*command, code=1))
     done = survivor.run(*command, "--yes")
     assert "--replace --apply" in done and "Nothing was changed" not in done
-    wait_for(lambda: "Hayloft is ready" in survivor.log.read_text().partition("Restarting the daemons")[2])
+    # The next command waits for the restart.
+    survivor.run("bucket", "list")
+    assert "Hayloft is ready" in survivor.log.read_text().partition("Restarting the daemons")[2]
     assert objects(survivor.client()) == FILES
 
     names, output = [server.dir.name for server in homes], survivor.dir.with_name("tokens")

@@ -28,11 +28,16 @@ pub(crate) fn mark_starting(dir: &Path) -> std::io::Result<File> {
     Ok(file)
 }
 
-/// Waits until the server has finished starting. A command that ran earlier would report its daemons as down.
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Waits until the server has finished starting, or a requested restart. A command that ran earlier would find its daemons down or outdated.
 pub(crate) fn await_start(dir: &Path) {
-    let Ok(file) = File::options().read(true).open(dir.join(SERVER_MARKER)) else { return };
     for _ in 0..MAX_START_WAIT.as_millis() / POLL_INTERVAL.as_millis() {
-        if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        // A running server locks its directory. It marks itself as starting before it removes the request, so this order leaves no gap.
+        let will_restart = dir.join(RESTART_REQUEST).exists() && is_locked(dir);
+        if !will_restart && !is_locked(&dir.join(SERVER_MARKER)) {
             return;
         }
         std::thread::sleep(POLL_INTERVAL);

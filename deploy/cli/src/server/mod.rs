@@ -136,9 +136,11 @@ impl Server<'_> {
     async fn serve(&self, fleet: &mut Fleet, s3_gate: &mut Option<ChildStdin>) -> anyhow::Result<()> {
         let mut starting =
             Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
-        let take_restart_request =
-            || std::fs::remove_file(self.settings.dir.join(local::RESTART_REQUEST)).is_ok();
-        take_restart_request();
+        let restart_request = self.settings.dir.join(local::RESTART_REQUEST);
+        if restart_request.exists() {
+            std::fs::remove_file(&restart_request)
+                .with_context(|| format!("cannot remove {}", restart_request.display()))?;
+        }
         volume::follow_move(&self.settings.dir)?;
         let lost_gateway =
             volume::check_gateway(&self.settings.dir).context("cannot repair the gateway's files")?;
@@ -188,7 +190,7 @@ impl Server<'_> {
                     drop(starting.take());
                 }
                 () = &mut rechecking => rechecking = pending().boxed_local(),
-                () = sleep(RESTART_POLL_INTERVAL) => if take_restart_request() {
+                () = sleep(RESTART_POLL_INTERVAL) => if restart_request.exists() {
                     return Ok(());
                 },
                 _ = hangups.recv() => fleet.reload(),
