@@ -29,7 +29,8 @@ pub(crate) fn mark_starting(dir: &Path) -> std::io::Result<File> {
 }
 
 fn is_locked(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    let file = File::options().read(true).open(path);
+    file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Waits until the server has finished starting, or a requested restart. A command that ran earlier would find its daemons down or outdated.
