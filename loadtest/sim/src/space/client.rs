@@ -5,7 +5,7 @@ use crate::clients::{Failure, SimContext};
 use crate::content::{ContentSpec, body, read};
 use crate::world::RunningGateway;
 use anyhow::{Context as _, ensure};
-use hayloft_common::k2v::Context;
+use hayloft_common::k2v::{Context, Item};
 use hayloft_common::schema::setting::{ObjectLock, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, ObjectMetadata};
 use hayloft_gateway::data::{
@@ -41,6 +41,8 @@ pub(super) struct Client {
     protection: Protection,
     objects: Vec<(ContentSpec, VersionName)>,
     items: Vec<ContentSpec>,
+    /// The keys of refused items. A node may have stored one, and repair then copies it to the others.
+    refused_items: Vec<String>,
     uploads: Vec<UploadRef>,
 }
 
@@ -53,8 +55,16 @@ impl Client {
         if protection == Protection::Locks {
             owner.set(ObjectLock::NUMBER, Some(json!({"ObjectLockEnabled": "Enabled"}))).await?;
         }
-        let (objects, items, uploads) = Default::default();
-        Ok(Self { ctx: ctx.clone(), bucket: owner.bucket, protection, objects, items, uploads })
+        let (objects, items, refused_items, uploads) = Default::default();
+        Ok(Self {
+            ctx: ctx.clone(),
+            bucket: owner.bucket,
+            protection,
+            objects,
+            items,
+            refused_items,
+            uploads,
+        })
     }
 
     /// Sends a request about `subject` through the gateways in turn.
@@ -144,7 +154,8 @@ impl Client {
         self.call(&item, |daemon, bucket, item| async move {
             Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
         })
-        .await?;
+        .await
+        .inspect_err(|_| self.refused_items.push(content.origin.0.clone()))?;
         self.items.push(content);
         Ok(())
     }
@@ -210,20 +221,39 @@ impl Client {
         }
         for content in &self.items {
             let key = &content.origin.0;
-            let found = self.call(key, |daemon, bucket, key| async move {
-                Ok(daemon.k2v.read(bucket.id(), &key, &[String::new()], false).await?)
-            });
-            let item = found.await?.pop().flatten().unwrap_or_default();
+            let item = self.read_item(key).await?;
             ensure!(
                 item.values().contains(&Some(&content.bytes(0..content.len))),
                 "the item [{key}] is lost"
             );
-            let deletion = insert_of(key, "", item.context(), None);
-            let deleted = self.call(&deletion, |daemon, bucket, item| async move {
-                Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
-            });
-            deleted.await.context("a full cluster cannot delete an item")?;
+            self.delete_item(key, item.context()).await?;
         }
         Ok(())
+    }
+
+    /// Deletes the refused items that were stored nevertheless, and can be read by now.
+    pub(super) async fn delete_refused_items(&self) -> anyhow::Result<()> {
+        for key in &self.refused_items {
+            let item = self.read_item(key).await?;
+            if item.values().iter().any(Option::is_some) {
+                self.delete_item(key, item.context()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_item(&self, key: &String) -> Result<Item, Failure> {
+        let found = self.call(key, |daemon, bucket, key| async move {
+            Ok(daemon.k2v.read(bucket.id(), &key, &[String::new()], false).await?)
+        });
+        Ok(found.await?.pop().flatten().unwrap_or_default())
+    }
+
+    async fn delete_item(&self, key: &str, context: Context) -> anyhow::Result<()> {
+        let deletion = insert_of(key, "", context, None);
+        let deleted = self.call(&deletion, |daemon, bucket, item| async move {
+            Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
+        });
+        deleted.await.map(drop).context("a full cluster cannot delete an item")
     }
 }

@@ -90,6 +90,7 @@ async fn fill_and_free(
     for kind in KINDS {
         while !client.write(kind).await? {
             ensure!(world.log.now() < deadline, "deleting and releasing made no space for {kind:?}");
+            client.delete_refused_items().await?;
             sleep(3 * POLL_INTERVAL).await;
         }
     }
