@@ -106,12 +106,14 @@ impl Service {
         // Check for lost blocks that are not yet in the resync queue before reading that queue. In the reverse order, a block that is queued between
         // the two reads would be missed by both.
         let measured = (self.background.clone(), disks.clone());
+        let isolated_from = lag::isolated_from(&self.node);
+        let is_isolated = !isolated_from.is_empty();
         let (has_unqueued_losses, is_current, space) = self
             .node
             .blocking(move |node| {
                 Ok((
                     block_scan::has_unqueued_losses(node)?,
-                    lag::is_current(&measured.0)?,
+                    lag::is_current(&measured.0, is_isolated)?,
                     account::report(&measured),
                 ))
             })
@@ -137,6 +139,7 @@ impl Service {
         reply(&NodeReport {
             evidence: Some(Evidence {
                 is_current,
+                isolated_from,
                 failing_workers,
                 warnings: hayloft_common::warnings::current(),
                 devices: self.node.blocks.store.devices(),

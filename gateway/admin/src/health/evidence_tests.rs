@@ -1,6 +1,6 @@
 //! Tests of the nodes' evidence, the two verdicts, and accepted warnings.
 
-use super::tests::{cluster, report, stop, verdict};
+use super::tests::{cluster, id, report, stop, verdict};
 use super::{Facts, assess, warnings};
 use hayloft_proto::admin::HealthStatus;
 use hayloft_proto::message::evidence::{Evidence, MassDeletion, Restore};
@@ -42,6 +42,19 @@ fn the_verdicts_tell_the_data_from_the_service() {
     let mut two = cluster(&[0, 1], 2);
     stop(&mut two, 1);
     assert_eq!(verdicts(&two), "Your data may not survive another loss. S3 serves reads, but uploads fail.");
+    report(&mut two, 0).lost_blocks = 1;
+    assert_eq!(verdicts(&two), "Some of your data is lost. S3 cannot serve some objects, and uploads fail.");
+}
+
+#[test]
+fn an_isolated_node_is_a_copy_only_while_the_others_are_down() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    evidence(&mut facts, 0).isolated_from = vec![id(1), id(2)];
+    assert_eq!(verdict(&assess(&facts)), (HealthStatus::Degraded, 2, 0));
+    assert!(assess(&facts).advice[0].contains("It must reach the other nodes"));
+    stop(&mut facts, 1);
+    stop(&mut facts, 2);
+    assert_eq!(verdicts(&facts), "Your data may not survive another loss. S3 is down.");
 }
 
 #[test]

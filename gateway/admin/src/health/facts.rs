@@ -170,11 +170,6 @@ pub(crate) fn is_catching_up(report: &NodeReport) -> bool {
     is_writable(report) && report.space.is_some_and(|space| space.has_missed_writes)
 }
 
-/// Whether a node cannot show that it has all but the latest writes.
-pub(super) fn is_lagging(report: &NodeReport) -> bool {
-    report.evidence.as_ref().is_some_and(|evidence| !evidence.is_current)
-}
-
 pub(super) fn is_unmounted(health: &str) -> bool {
     health.contains("mounted")
 }
@@ -383,6 +378,13 @@ impl Facts {
         from_gateway.chain(from_peers).collect()
     }
 
+    /// Whether a node cannot show that it has all but the latest writes. Running nodes that it is isolated from may have some that it lacks.
+    pub(super) fn is_lagging(&self, report: &NodeReport) -> bool {
+        let is_running = |id| self.nodes.get(id).is_some_and(|node| node.connected && !node.removed);
+        let evidence = report.evidence.as_ref();
+        evidence.is_some_and(|evidence| !evidence.is_current || evidence.isolated_from.iter().any(is_running))
+    }
+
     /// Whether a node lacks rows or blocks of the layout that reads go to, in any of its partitions.
     pub(super) fn is_behind(&self, id: NodeId, report: &NodeReport) -> bool {
         let read = self.layout.read_layout();
@@ -398,7 +400,7 @@ impl Facts {
             && (report.synced < read.version
                 || lacks_blocks
                 || is_catching_up(report)
-                || is_lagging(report)
+                || self.is_lagging(report)
                 || stuck_blocks(report) > 0)
     }
 

@@ -4,8 +4,8 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{
-    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_lagging, is_unmounted,
-    is_writable, stuck_blocks,
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_unmounted, is_writable,
+    stuck_blocks,
 };
 use super::next_steps::has_live_majority;
 pub(crate) use super::problem::Problem;
@@ -277,6 +277,9 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
         _ if !facts.is_member(id) => return None,
         // A node without a writable disk cannot resync, so only the disk problem is reported.
         (0, _) if !facts.is_behind(id, report) || !is_writable(report) => return None,
+        (0, None) if report.evidence.as_ref().is_some_and(|evidence| !evidence.isolated_from.is_empty()) => {
+            "It must reach the other nodes to compare its data with theirs.".to_owned()
+        }
         (0, None) => "It is comparing its data with the other nodes.".to_owned(),
         (0, Some(remaining)) if stuck_blocks(report) > 0 => format!(
             "Blocks left to fetch: {}. `hayloft block errors` lists those that it cannot get at present.",
@@ -294,7 +297,7 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
         ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
-    let activity = if (is_catching_up(report) || is_lagging(report)) && report.synced > 0 {
+    let activity = if (is_catching_up(report) || facts.is_lagging(report)) && report.synced > 0 {
         "catching up"
     } else {
         "being refilled"

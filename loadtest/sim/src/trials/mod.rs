@@ -61,10 +61,7 @@ pub(super) async fn check(ctx: &SimContext, may_damage: bool) {
 
 async fn run(ctx: &SimContext, may_damage: bool) -> anyhow::Result<()> {
     let (world, random) = (&ctx.world, &mut ctx.world.rng("trials"));
-    let layout = world.running_gateway(0).context("a gateway is down")?.membership.cluster().layout();
-    let members = world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
-    let client = BucketClient::create(ctx, 0, "trials".into()).await?;
-    let mut trial = Trial { ctx, world, layout, members, client, acknowledged: BTreeMap::new() };
+    let mut trial = Trial::new(ctx).await?;
     trial.power_cut().await.context("after a power cut")?;
     // Undetected corruption is already one lost copy.
     let is_intact = !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
@@ -91,7 +88,15 @@ async fn run(ctx: &SimContext, may_damage: bool) -> anyhow::Result<()> {
     trial.damage(host, damage).await.with_context(|| format!("after {damage:?} on {}", world.name(host)))
 }
 
-impl Trial<'_> {
+impl<'a> Trial<'a> {
+    async fn new(ctx: &'a SimContext) -> anyhow::Result<Self> {
+        let world = &ctx.world;
+        let layout = world.running_gateway(0).context("a gateway is down")?.membership.cluster().layout();
+        let members = world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
+        let client = BucketClient::create(ctx, 0, "trials".into()).await?;
+        Ok(Self { ctx, world, layout, members, client, acknowledged: BTreeMap::new() })
+    }
+
     fn begin(&self, name: &str) {
         self.world.log.event(FAULT, format!("trial: {name}"));
         self.ctx.tally(&format!("trial: {name}"));
@@ -280,5 +285,23 @@ impl Trial<'_> {
             );
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::knobs::Knobs;
+    use crate::quiet::QuietCluster;
+
+    /// Its peers are behind NAT. While it tries to punch through, they reach it, and so report no failed link.
+    #[test]
+    fn a_returning_node_is_no_copy_before_it_reaches_its_peers() {
+        let change = |knobs: &mut Knobs| {
+            (knobs.victims, knobs.nat.hosts, knobs.nat.keeps_ports) = (None, vec![0, 2], true);
+        };
+        QuietCluster::with(change).run(|ctx| async move {
+            Trial::new(&ctx).await.unwrap().outage(1).await.unwrap();
+        });
     }
 }

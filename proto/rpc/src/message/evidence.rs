@@ -1,5 +1,6 @@
 //! What a storage node has found out about its own data, for the cluster's health.
 
+use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ pub const MAX_LAG: Duration = Duration::from_mins(1);
 pub struct Evidence {
     /// The node has compared its rows with its peers since its last outage, and lacks no block older than [`MAX_LAG`].
     pub is_current: bool,
+    /// The other storage nodes that it cannot reach, if they are most of them. It cannot compare its rows then, so `is_current` holds only while
+    /// these nodes are down.
+    #[serde(default)]
+    pub isolated_from: Vec<NodeId>,
     pub failing_workers: Vec<String>,
     /// The IDs of the recovery points that cannot be read completely.
     pub damaged_points: Vec<u64>,

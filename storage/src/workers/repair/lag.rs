@@ -9,28 +9,35 @@ use crate::tables::{Overlay, Tables, TablesError, try_scan};
 use crate::workers::Background;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::Layout;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{StorageClass, placement_hash_of_block};
 
 /// Whether the node has compared its rows since its last outage, and lacks only recently written blocks. Blocks its thread.
-pub(crate) fn is_current(background: &Background) -> Result<bool, TablesError> {
+///
+/// An isolated node cannot compare. Only a gateway can tell whether that matters, so the report names the nodes that are out of reach.
+pub(crate) fn is_current(background: &Background, is_isolated: bool) -> Result<bool, TablesError> {
     let node = &background.node;
     if node.control.planted.has(PlantedBug::LagIgnored) {
         return Ok(true);
     }
-    // The queue is read last, because the comparison and the scan add to it before they end. An isolated node cannot compare, and its
-    // isolation is reported instead.
-    let may_lack_rows = background.sync.needs_comparison() && !is_isolated(node);
+    // The queue is read last, because the comparison and the scan add to it before they end.
+    let may_lack_rows = background.sync.needs_comparison() && !is_isolated;
     Ok(!may_lack_rows && !block_scan::has_unscanned_losses(background) && !lacks_old_block(background)?)
 }
 
-/// Whether most other storage nodes are out of reach, so that they may be taking writes without this one.
-pub(super) fn is_isolated(node: &Node) -> bool {
+/// The other storage nodes that are out of reach, if they are most of them, and so may be taking writes without this one.
+pub(crate) fn isolated_from(node: &Node) -> Vec<NodeId> {
     let cluster = &node.control.cluster;
-    let mut others = cluster.layout().storage_nodes();
-    others.retain(|id| *id != node.id);
-    2 * others.iter().filter(|id| cluster.pool().peer_stats(**id).connected).count() < others.len()
+    let others = cluster.layout().storage_nodes().into_iter().filter(|id| *id != node.id);
+    let (reached, unreached): (Vec<_>, Vec<_>) =
+        others.partition(|id| cluster.pool().peer_stats(*id).connected);
+    if reached.len() < unreached.len() { unreached } else { Vec::new() }
+}
+
+pub(super) fn is_isolated(node: &Node) -> bool {
+    !isolated_from(node).is_empty()
 }
 
 fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
