@@ -34,11 +34,12 @@ pub(super) fn start(world: &World) {
     });
 }
 
-/// The write quorum in a node's current layout. It is 1 if an operator action in `accidents` has reduced the cluster to one copy.
+/// The smallest write quorum of a node's layouts. While the replication factor rises from 1, a copied object shares blocks that still have one copy.
 fn write_quorum(world: &World, host: HostId) -> usize {
-    let copies =
-        world.membership(host).map(|node| node.cluster().layout().current.parameters.replication_factor);
-    if copies == Some(1) { 1 } else { WRITE_QUORUM }
+    let has_one_copy = world.membership(host).is_some_and(|node| {
+        node.cluster().layout().live().any(|layout| layout.parameters.replication_factor == 1)
+    });
+    if has_one_copy { 1 } else { WRITE_QUORUM }
 }
 
 impl Seen {
