@@ -60,11 +60,13 @@ pub fn terminate(pid: u32) -> Result<()> {
     signal(pid, Signal::TERM)
 }
 
-/// Whether the process runs (a zombie does not).
+/// Whether any thread of the process runs. A killed process shows as a zombie while its other threads still hold its ports and locks.
 pub fn is_running(pid: u32) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
-    let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.trim_start().chars().next());
-    !matches!(state, None | Some('Z' | 'X'))
+    let Some((_, after_name)) = stat.rsplit_once(')') else { return false };
+    let mut fields = after_name.split_whitespace();
+    let (state, threads) = (fields.next(), fields.nth(16));
+    !matches!((state, threads), (Some("Z" | "X"), Some("0" | "1")))
 }
 
 impl Processes {
@@ -292,5 +294,23 @@ mod tests {
         }
         child.wait().unwrap();
         kill_now(child.id()).unwrap();
+    }
+
+    #[test]
+    fn a_process_runs_until_its_last_thread_has_ended() {
+        let script = "import ctypes, threading, time
+threading.Thread(target=time.sleep, args=[60]).start()
+ctypes.CDLL(None).pthread_exit(None)";
+        let mut child = Command::new("python3").args(["-c", script]).spawn().unwrap();
+        let stat = format!("/proc/{}/stat", child.id());
+        while !std::fs::read_to_string(&stat).unwrap().contains(") Z ") {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert!(is_running(child.id()));
+        kill_now(child.id()).unwrap();
+        while is_running(child.id()) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        child.wait().unwrap();
     }
 }
