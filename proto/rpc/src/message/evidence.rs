@@ -11,10 +11,6 @@ pub const MAX_LAG: Duration = Duration::from_mins(1);
 pub struct Evidence {
     /// The node has compared its rows with its peers since its last outage, and lacks no block older than [`MAX_LAG`].
     pub is_current: bool,
-    /// The other storage nodes that it cannot reach, if they are most of them. It cannot compare its rows then, so `is_current` holds only while
-    /// these nodes are down.
-    #[serde(default)]
-    pub isolated_from: Vec<NodeId>,
     pub failing_workers: Vec<String>,
     /// The IDs of the recovery points that cannot be read completely.
     pub damaged_points: Vec<u64>,
@@ -28,6 +24,10 @@ pub struct Evidence {
     /// The kernel's names of the devices below its data directories. Empty if any is unknown.
     #[serde(default)]
     pub devices: Vec<String>,
+    /// The other storage nodes that it cannot reach, if they are most of them. It cannot compare its rows then, so `is_current` holds only while
+    /// these nodes are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub isolated_from: Vec<NodeId>,
 }
 
 /// A node without other replicas has continued from an earlier state of its metadata, so later writes may be lost.
