@@ -26,6 +26,8 @@ struct Bound {
     limit: Option<u64>,
     /// What the node may store in all.
     bytes: u64,
+    /// The largest segment that a compaction may copy. Segments that were written before the disks were shared can be large.
+    segment: u64,
 }
 
 pub(super) struct Nodes {
@@ -92,7 +94,10 @@ impl Nodes {
             self.world
                 .log
                 .event(FAULT, format!("{} has {free} bytes left; limit: {limit:?}", self.world.name(host)));
-            self.bounds.insert(host, Bound { limit, bytes });
+            let store = &node.blocks.store;
+            let segments = store.disks().into_iter().flat_map(|disk| store.segments(disk.disk).into_values());
+            let segment = segments.map(|segment| segment.file_bytes).fold(SHARED_SEGMENT, u64::max);
+            self.bounds.insert(host, Bound { limit, bytes, segment });
         }
     }
 
@@ -121,10 +126,10 @@ impl Nodes {
     /// Applies the limits every second, as the daemon does, until a node exceeds its bound by more than the stated margin.
     pub(super) async fn watch(&self) -> anyhow::Error {
         loop {
-            for (&host, &Bound { limit, bytes }) in &self.bounds {
+            for (&host, &Bound { limit, bytes, segment }) in &self.bounds {
                 self.set_limit(host, limit);
                 let used = self.used(host);
-                if used > bytes + RECORD_MARGIN + SHARED_SEGMENT {
+                if used > bytes + RECORD_MARGIN + segment {
                     return anyhow::anyhow!(
                         "{} is overfilled: it uses {used} of {bytes} bytes",
                         self.world.name(host)
