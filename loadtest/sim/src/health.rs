@@ -165,6 +165,8 @@ mod tests {
     use super::super::knobs::Knobs;
     use super::super::quiet::QuietCluster;
     use super::*;
+    use hayloft_common::limits::MAX_INDEX_SHARDS;
+    use hayloft_gateway::data::NewBucket;
     use std::sync::Arc;
 
     /// The first node loses its metadata; the second one's zone is stopped as soon as the status allows it.
@@ -185,6 +187,20 @@ mod tests {
     #[test]
     fn a_zone_can_be_lost_once_a_refilled_cluster_reports_healthy() {
         assert_eq!(after_lost_metadata(|_| {}), Some(Vec::new()));
+    }
+
+    #[test]
+    fn the_shipped_limits_admit_counting_many_buckets_with_the_most_shards() {
+        let shard = |knobs: &mut Knobs| knobs.domain.index_shards = MAX_INDEX_SHARDS;
+        QuietCluster::with(shard).run(|ctx| async move {
+            let counted = ctx.call(0, |daemon| async move {
+                for _ in 0..40 {
+                    daemon.gateway.control.create_bucket(NewBucket::default()).await?;
+                }
+                Monitor::new(daemon.membership, daemon.gateway, None, None).count().await
+            });
+            assert_eq!(counted.await.unwrap().buckets, 41);
+        });
     }
 
     /// The nodes 1 and 2 are behind NAT. Zone 0, with the nodes 0 and 3, is stopped as soon as the status allows it.

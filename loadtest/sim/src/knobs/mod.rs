@@ -22,7 +22,7 @@ use super::options::{Bug, Dishonesty, Options, Redundancy, Workload};
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
 use hayloft_common::times::{MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
-use hayloft_gateway::limits::DomainConfig;
+use hayloft_gateway::limits::{DomainConfig, FAN_OUT};
 use hayloft_planted::PlantedBug;
 use hayloft_proto::limits::Limits;
 use hayloft_storage::blocks::BlockConfig;
@@ -323,6 +323,8 @@ impl Knobs {
         let cas_clients = if conditional { cas_rng.random_range(3..=8) } else { 0 };
         let promise_keep = Duration::from_secs(pick(cas_rng, &[130, 600, 3600]));
         let bits = pick(&mut rng(options.seed, "partitions"), &[1, 3, 4, 4, 4, 5, 8]);
+        // A full cluster must still count its buckets, which queries all shards of many at once. The shipped limits admit that.
+        let min_calls = if options.fills() { 2 * FAN_OUT * usize::from(domain.index_shards) } else { 0 };
         Self {
             storage,
             partition_bits: if layout_churn { 3 } else { bits },
@@ -371,7 +373,7 @@ impl Knobs {
             },
             collects_uncommitted: random.random_bool(0.04),
             rounds: pick(random, &[1, 1, 2]),
-            rpc: rpc(random),
+            rpc: rpc(random, min_calls),
             members: MemberKnobs::default(),
             nat: Nat::default(),
             thin: None,
@@ -472,7 +474,7 @@ fn blocks(random: &mut StdRng) -> BlockConfig {
     }
 }
 
-fn rpc(random: &mut StdRng) -> Limits {
+fn rpc(random: &mut StdRng, min_calls_per_peer: usize) -> Limits {
     let defaults = Limits::default();
     Limits {
         data_frame: pick(random, &[1 << 10, 16 << 10, defaults.data_frame]),
@@ -480,7 +482,7 @@ fn rpc(random: &mut StdRng) -> Limits {
         body_budget: pick(random, &[64 << 10, defaults.body_budget]),
         max_streams: pick(random, &[16, defaults.max_streams]),
         max_queued_bytes: pick(random, &[1 << 20, defaults.max_queued_bytes]),
-        max_calls_per_peer: pick(random, &[64, defaults.max_calls_per_peer]),
+        max_calls_per_peer: pick(random, &[64, defaults.max_calls_per_peer]).max(min_calls_per_peer),
         // Simulated links have no congestion window to warm up.
         padding: 0,
         ..defaults
