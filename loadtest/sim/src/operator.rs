@@ -10,6 +10,7 @@
 use super::faults::draw::any;
 use super::faults::ledger::Ledger;
 use super::faults::links;
+use super::inspect;
 use super::knobs::{ZONES, rng};
 use super::log::FAULT;
 use super::members;
@@ -394,29 +395,28 @@ fn lose_node(world: &World, ledger: &Ledger, random: &mut StdRng, assignment: &A
     true
 }
 
-/// Removes and skips lost nodes after the faults have ended, until the layout is stable with nothing queued. Returns false on timeout.
-pub(super) async fn finish(world: &World, timeout: Duration) -> bool {
+/// Removes and skips lost nodes after the faults have ended, until the layout is stable with nothing queued. On timeout, the error says what
+/// the cluster waits for.
+pub(super) async fn finish(world: &World, timeout: Duration) -> anyhow::Result<()> {
     let random = &mut rng(world.seed(), "operator's end");
     let end = world.log.now() + timeout;
     loop {
-        // With erasure coding or a witness, the missing block of a failed write looks like data loss and blocks a node replacement. So the operator
-        // accepts the loss after half of the timeout.
-        let accepts_loss =
-            world.knobs.redundancy != Redundancy::Copies && world.log.now() + timeout / 2 > end;
+        let is_overdue = world.log.now() + timeout / 2 > end;
         if let Some(endpoint) = any_running_gateway(world, random)
-            && step_to_stable(world, &endpoint, accepts_loss).await
+            && step_to_stable(world, &endpoint, is_overdue).await
         {
-            return true;
+            return Ok(());
         }
         if world.log.now() >= end {
-            return false;
+            let state = inspect::cluster(world, false).await.err().map(|error| error.to_string());
+            anyhow::bail!("the layout did not stabilize: {}", state.unwrap_or_default());
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
 
 /// Whether the layout is stable and has no lost nodes. If not, takes the operator's next step towards that.
-async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), accepts_loss: bool) -> bool {
+async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), is_overdue: bool) -> bool {
     let active = match current(&endpoint.1).await {
         Ok(active) => active,
         Err(reason) => return log_result(world, Err(reason)),
@@ -435,6 +435,10 @@ async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), accep
         return active.queued.is_empty();
     }
     if world.storage_hosts().any(|host| world.is_gone(host)) {
+        // The missing block of a failed write looks like data loss, and blocks the change. So the operator accepts the loss in the end, and the
+        // clients' reads show whether anything acknowledged was lost. With copies, only a block that no remaining node has can cause this.
+        let waits_for_blocks = endpoint.1.membership.progress().values().any(|node| node.blocks_left > 0);
+        let accepts_loss = is_overdue && (world.knobs.redundancy != Redundancy::Copies || waits_for_blocks);
         match skip_dead(&endpoint.1, active.current.version, accepts_loss).await {
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));

@@ -22,11 +22,10 @@ const MAX_REPORTED: usize = 12;
 /// Waits until the cluster has converged. Violations that remain at the deadline fail the run.
 pub(super) async fn settle(world: &World, ledger: &Ledger) {
     let start = world.log.now();
-    let is_layout_stable = operator::finish(world, LAYOUT_TIMEOUT).await;
+    let finished = operator::finish(world, LAYOUT_TIMEOUT).await;
     world.lies.set_lying(Lying::Off);
-    if !is_layout_stable {
-        let state = inspect::cluster(world, false).await.err().map(|error| error.to_string());
-        return world.fail_run(format!("the layout did not stabilize: {}", state.unwrap_or_default()));
+    if let Err(error) = finished {
+        return world.fail_run(error.to_string());
     }
     converge(world, ledger, start).await;
 }

@@ -137,7 +137,7 @@ fn final_generation(world: &World) -> Option<Generation> {
 pub(super) async fn finish(ctx: &SimContext) -> anyhow::Result<()> {
     let world = &ctx.world;
     // No key is retired while the layout changes.
-    anyhow::ensure!(operator::finish(world, COMPLETION_TIMEOUT).await, "the layout did not stabilize");
+    operator::finish(world, COMPLETION_TIMEOUT).await?;
     let generation = wait_for_retirement(world).await?;
     world.log.event(FAULT, format!("the keys before generation {generation} are retired"));
     ctx.tally("keys: retired");

@@ -149,9 +149,7 @@ async fn replace_nodes(world: &World) -> Result<()> {
         }
         // An attempt that failed may still have taken effect.
         if daemon.membership.cluster().layout().newest().version >= version {
-            let is_stable = operator::finish(world, LAYOUT_TIMEOUT).await;
-            ensure!(is_stable, "the layout is still changing {LAYOUT_TIMEOUT:?} after the replacement");
-            return Ok(());
+            return operator::finish(world, LAYOUT_TIMEOUT).await;
         }
     }
     bail!("the replacement cannot be applied: {reason}")
