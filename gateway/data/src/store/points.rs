@@ -21,6 +21,7 @@ use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::membership::Membership;
 use hayloft_proto::message::Message;
 use hayloft_proto::message::k2v::{ReadK2vIndex, ReadK2vIndexReply};
 use hayloft_proto::message::point::{AtPoint, PointCoverage, ReadPointCoverage, Trigger};
@@ -45,6 +46,8 @@ struct Chosen {
     node: NodeId,
     id: u64,
     taken_ms: u64,
+    /// How far the node's clock is ahead of the cluster's time now.
+    clock_ahead_ms: i64,
     interval_ms: u64,
     coverage: PointCoverage,
 }
@@ -82,11 +85,12 @@ impl Points {
     ///
     /// A point that a command has caused comes last, unless `last_ms` is its time. It would hide whatever was deleted before that command.
     pub async fn choose(
-        cluster: &Arc<Cluster>,
+        membership: &Membership,
         last_ms: u64,
         pinned: Option<&[u64]>,
         keys: Option<Keys>,
     ) -> Self {
+        let (cluster, clocks) = (membership.cluster(), &membership.clocks());
         let (pool, layout) = (cluster.pool(), cluster.layout());
         // Nodes that have left the layout keep their points.
         let mut nodes: BTreeSet<NodeId> =
@@ -113,7 +117,9 @@ impl Points {
                 return Ok((status, None));
             };
             let coverage = cluster.request(node, &ReadPointCoverage { point: id }, CALL_DEADLINE).await?;
-            let chosen = Chosen { node, id, taken_ms, interval_ms: status.interval_ms, coverage };
+            let clock_ahead_ms = clocks.get(&node).copied().unwrap_or(0);
+            let chosen =
+                Chosen { node, id, taken_ms, clock_ahead_ms, interval_ms: status.interval_ms, coverage };
             Ok::<_, RpcError>((status, Some(chosen)))
         };
         let replies = join_all(nodes.iter().copied().zip(lists).map(ask)).await;
@@ -172,6 +178,26 @@ impl Points {
         self.chosen.iter().filter(|point| point.coverage.partial.contains(&partition)).collect()
     }
 
+    /// As [`Points::covering`], without much older points, such as a removed node's. They have objects whose tombstones the newest no longer has.
+    fn recent(&self, placement: &Hash, quorum: usize) -> Vec<&Chosen> {
+        let covering = self.covering(placement);
+        let Some(&newest) = covering.first() else { return covering };
+        let oldest_ms =
+            newest.taken_ms.saturating_sub(newest.interval_ms.saturating_mul(2).max(SAME_TIME_MS));
+        let (recent, old): (Vec<_>, Vec<_>) =
+            covering.into_iter().partition(|point| point.taken_ms >= oldest_ms);
+        // An idle node's point is really old, and adds nothing. One that only seems old may have writes that the newest lacks.
+        let only_seems_old = |point: &&Chosen| {
+            let behind_ms = newest.clock_ahead_ms.saturating_sub(point.clock_ahead_ms);
+            point.taken_ms.saturating_add_signed(behind_ms) >= oldest_ms
+        };
+        if recent.len() < quorum && old.iter().any(only_seems_old) {
+            let text = "Objects may be missing, because the nodes' clocks differ so much that some points seem too old to use. Set the clocks, and also try an earlier time.";
+            self.warn(text.to_owned());
+        }
+        recent
+    }
+
     /// Reads from one point, and verifies the rows. `Damaged` means that a retry would not help.
     async fn call<M>(&self, node: NodeId, point: u64, read: M) -> Result<M::Reply, StoreError>
     where
@@ -202,16 +228,12 @@ impl Points {
         AtPoint<M>: Message<Reply = M::Reply>,
     {
         let copies = self.cluster.layout().current.parameters.replication_factor;
-        let (mut untried, mut replies) = (self.covering(&placement), Vec::new());
-        // A much older point, such as a removed node's, has objects whose tombstones the newest no longer has.
-        let oldest_ms = untried.first().map_or(0, |newest| {
-            newest.taken_ms.saturating_sub(newest.interval_ms.saturating_mul(2).max(SAME_TIME_MS))
-        });
-        untried.retain(|point| point.taken_ms >= oldest_ms);
+        let quorum = read_quorum(ConsistencyMode::Consistent, copies);
+        let (mut untried, mut replies) = (self.recent(&placement, quorum), Vec::new());
         let mut failure =
             "no reachable node has a recovery point of that time with this part of the metadata".to_owned();
         loop {
-            let count = untried.len().min(read_quorum(ConsistencyMode::Consistent, copies) - replies.len());
+            let count = untried.len().min(quorum - replies.len());
             if count == 0 {
                 return if replies.is_empty() { Err(StoreError::Damaged(failure)) } else { Ok(replies) };
             }

@@ -2,14 +2,15 @@
 
 use super::{MAX_LAG, Monitor, POLL_INTERVAL, check_quiescent_node, extraction};
 use crate::admin::AdminClient;
+use crate::clients::BUCKET;
 use crate::knobs::Knobs;
 use crate::options::{Bug, Redundancy};
 use crate::quiet::{BLOCK, MINUTE, QuietCluster, SECOND};
 use crate::world::World;
 use anyhow::ensure;
 use hayloft_loadtest_core::history::State;
-use hayloft_proto::admin::Endpoint;
-use serde_json::json;
+use hayloft_proto::admin::{Endpoint, PastFolder};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const KEY: &str = "key";
@@ -113,6 +114,26 @@ fn a_clock_that_jumps_ahead_expires_no_point() {
         monitor.watch(INTERVAL).await?;
         monitor.check_extractable()
     });
+}
+
+#[test]
+fn reading_one_point_alone_warns_only_if_a_wrong_clock_is_the_cause() {
+    for (ahead, has_warning) in [(Duration::ZERO, false), (Duration::from_hours(1), true)] {
+        let test = async |monitor: &Monitor, world: &World| {
+            let admin = AdminClient { world, gateway: 0 };
+            monitor.watch(2 * MINUTE).await?;
+            world.set_clock(0, ahead.as_micros() as i64);
+            monitor.watch(INTERVAL).await?;
+            let nodes = if has_warning { String::new() } else { format!("node={}", world.id(0)) };
+            admin.post_with_query(Endpoint::CreateRecoveryPoint, nodes, Value::Null).await?;
+            let PastFolder { points, warnings, .. } =
+                admin.call(Endpoint::ReadRecoveryPoint, format!("bucket={BUCKET}"), Value::Null).await?;
+            assert_eq!(points.used.len(), 1);
+            assert_eq!(warnings.concat().contains("clocks differ"), has_warning, "{warnings:?}");
+            Ok(())
+        };
+        run(None, |_| {}, test).unwrap();
+    }
 }
 
 #[test]
