@@ -321,7 +321,6 @@ impl Knobs {
             .with_if(PlantedBug::NeverRepeat, conditional);
         let cas_rng = &mut rng(options.seed, "promises");
         let cas_clients = if conditional { cas_rng.random_range(3..=8) } else { 0 };
-        let promise_keep = Duration::from_secs(pick(cas_rng, &[130, 600, 3600]));
         let bits = pick(&mut rng(options.seed, "partitions"), &[1, 3, 4, 4, 4, 5, 8]);
         // A full cluster must still count its buckets, which queries all shards of many at once. The shipped limits admit that.
         let min_calls = if options.fills() { 2 * FAN_OUT * usize::from(domain.index_shards) } else { 0 };
@@ -367,7 +366,7 @@ impl Knobs {
             blocks: blocks(random),
             commit: draw_commit(random),
             workers: Settings {
-                promise_keep,
+                promise_keep: Duration::from_secs(pick(cas_rng, &[130, 600, 3600])),
                 k2v_tombstone_delay: pick(&mut rng(options.seed, "k2v"), &K2V_TOMBSTONE_DELAYS),
                 ..draw_workers(random)
             },
