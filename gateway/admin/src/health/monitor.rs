@@ -18,6 +18,7 @@ use hayloft_common::schema::setting::number::ACCEPTED_WARNINGS;
 use hayloft_common::schema::setting::{ObjectLock, Setting as _, Targets};
 use hayloft_common::worker::Host as _;
 use hayloft_gateway_data::control::cached_settings::read_record;
+use hayloft_gateway_data::limits::FAN_OUT;
 use hayloft_gateway_data::{BucketCounters, DomainError, Gateway};
 use hayloft_gateway_http::tls::Tls;
 use hayloft_gateway_jobs::reseal::Resealer;
@@ -42,8 +43,6 @@ const HEALTH_CACHE_TTL: Duration = Duration::from_secs(1);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the nodes are polled at the full rate after a change or a request. It covers the usual scrape interval.
 const FAST_POLL_PERIOD: Duration = Duration::from_secs(20);
-/// The number of buckets whose usage is read concurrently.
-const COUNT_CONCURRENCY: usize = 16;
 /// The minimum pause between bucket usage refreshes, as a multiple of the last refresh's duration.
 const COUNT_THROTTLE_FACTOR: u32 = 50;
 /// How long metrics scrapes reuse the bucket usage totals, because scrapes are frequent and continuous.
@@ -477,7 +476,7 @@ impl Monitor {
         let buckets = self.gateway.control.list_buckets().await?;
         let mut stored =
             StoredData { buckets: buckets.len(), locked_bytes: Some(0), ..StoredData::default() };
-        for batch in buckets.chunks(COUNT_CONCURRENCY) {
+        for batch in buckets.chunks(FAN_OUT) {
             let counters = batch.iter().map(|row| self.bucket_usage(row));
             for (counters, locked) in futures::future::try_join_all(counters).await? {
                 stored.objects = stored.objects.saturating_add(counters.objects);
