@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import os
 import pathlib
 import re
 import secrets
@@ -19,6 +20,8 @@ from k2v_http import K2V
 from ports import free_port
 
 LISTENERS = {"s3": "S3_API_API", "admin": "ADMIN_API", "k2v": "K2V_API_API", "web": "S3_WEB"}
+# A gateway also reads this file, which would send it to the cluster that is installed on this machine.
+INSTALLED_CONFIG = pathlib.Path("/etc/hayloft/gateway.toml")
 
 
 def status_of(port: int, path: str) -> int | None:
@@ -44,7 +47,7 @@ class Instance:
         self.admin_url = f"http://127.0.0.1:{self.ports['admin']}"
         addresses = {f"HAYLOFT_{key}_BIND_ADDR": f"127.0.0.1:{self.ports[name]}" for name, key in LISTENERS.items()}
         with self.log.open("wb") as log:
-            command = [BIN / "hayloft", "gateway"]
+            command = [BIN / "hayloft", "gateway", *(["--config", os.devnull] if INSTALLED_CONFIG.exists() else [])]
             self.process = subprocess.Popen(command, env=addresses | variables, cwd="/proc", stdout=log, stderr=log)
 
     def ready(self) -> Self:
