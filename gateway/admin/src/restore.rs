@@ -276,7 +276,7 @@ impl Admin {
             })
         };
         let keys = consent.map(unlock).transpose()?;
-        Ok(self.gateway.past(Points::choose(&self.membership, last_ms, pinned, keys).await))
+        Ok(self.gateway.past(Points::choose(self.membership.cluster(), last_ms, pinned, keys).await))
     }
 
     /// The bucket that has this name or ID now.

@@ -21,7 +21,6 @@ use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::membership::Membership;
 use hayloft_proto::message::Message;
 use hayloft_proto::message::k2v::{ReadK2vIndex, ReadK2vIndexReply};
 use hayloft_proto::message::point::{AtPoint, PointCoverage, ReadPointCoverage, Trigger};
@@ -46,8 +45,8 @@ struct Chosen {
     node: NodeId,
     id: u64,
     taken_ms: u64,
-    /// How far the node's clock is ahead of the cluster's time now.
-    clock_ahead_ms: i64,
+    /// The node takes points, and has run for less than an interval since a daily point replaced this one, if any has.
+    is_recent_by_uptime: bool,
     interval_ms: u64,
     coverage: PointCoverage,
 }
@@ -85,12 +84,11 @@ impl Points {
     ///
     /// A point that a command has caused comes last, unless `last_ms` is its time. It would hide whatever was deleted before that command.
     pub async fn choose(
-        membership: &Membership,
+        cluster: &Arc<Cluster>,
         last_ms: u64,
         pinned: Option<&[u64]>,
         keys: Option<Keys>,
     ) -> Self {
-        let (cluster, clocks) = (membership.cluster(), &membership.clocks());
         let (pool, layout) = (cluster.pool(), cluster.layout());
         // Nodes that have left the layout keep their points.
         let mut nodes: BTreeSet<NodeId> =
@@ -117,9 +115,10 @@ impl Points {
                 return Ok((status, None));
             };
             let coverage = cluster.request(node, &ReadPointCoverage { point: id }, CALL_DEADLINE).await?;
-            let clock_ahead_ms = clocks.get(&node).copied().unwrap_or(0);
+            let takes_points = status.is_enabled && !status.is_frozen && status.errors.is_empty();
+            let is_recent_by_uptime = takes_points && status.recent_points().any(|point| point.id == id);
             let chosen =
-                Chosen { node, id, taken_ms, clock_ahead_ms, interval_ms: status.interval_ms, coverage };
+                Chosen { node, id, taken_ms, is_recent_by_uptime, interval_ms: status.interval_ms, coverage };
             Ok::<_, RpcError>((status, Some(chosen)))
         };
         let replies = join_all(nodes.iter().copied().zip(lists).map(ask)).await;
@@ -179,23 +178,15 @@ impl Points {
     }
 
     /// As [`Points::covering`], without much older points, such as a removed node's. They have objects whose tombstones the newest no longer has.
-    fn recent(&self, placement: &Hash, quorum: usize) -> Vec<&Chosen> {
-        let covering = self.covering(placement);
-        let Some(&newest) = covering.first() else { return covering };
-        let oldest_ms =
-            newest.taken_ms.saturating_sub(newest.interval_ms.saturating_mul(2).max(SAME_TIME_MS));
-        let (recent, old): (Vec<_>, Vec<_>) =
-            covering.into_iter().partition(|point| point.taken_ms >= oldest_ms);
-        // An idle node's point is really old, and adds nothing. One that only seems old may have writes that the newest lacks.
-        let only_seems_old = |point: &&Chosen| {
-            let behind_ms = newest.clock_ahead_ms.saturating_sub(point.clock_ahead_ms);
-            point.taken_ms.saturating_add_signed(behind_ms) >= oldest_ms
-        };
-        if recent.len() < quorum && old.iter().any(only_seems_old) {
-            let text = "Objects may be missing, because the nodes' clocks differ so much that some points seem too old to use. Set the clocks, and also try an earlier time.";
-            self.warn(text.to_owned());
-        }
-        recent
+    ///
+    /// A point's time alone does not make it old, because the newest may come from a clock that was far ahead.
+    fn recent(&self, placement: &Hash) -> Vec<&Chosen> {
+        let mut points = self.covering(placement);
+        let oldest_ms = points.first().map_or(0, |newest| {
+            newest.taken_ms.saturating_sub(newest.interval_ms.saturating_mul(2).max(SAME_TIME_MS))
+        });
+        points.retain(|point| point.taken_ms >= oldest_ms || point.is_recent_by_uptime);
+        points
     }
 
     /// Reads from one point, and verifies the rows. `Damaged` means that a retry would not help.
@@ -229,7 +220,7 @@ impl Points {
     {
         let copies = self.cluster.layout().current.parameters.replication_factor;
         let quorum = read_quorum(ConsistencyMode::Consistent, copies);
-        let (mut untried, mut replies) = (self.recent(&placement, quorum), Vec::new());
+        let (mut untried, mut replies) = (self.recent(&placement), Vec::new());
         let mut failure =
             "no reachable node has a recovery point of that time with this part of the metadata".to_owned();
         loop {

@@ -9,7 +9,7 @@ use crate::quiet::{BLOCK, MINUTE, QuietCluster, SECOND};
 use crate::world::World;
 use anyhow::ensure;
 use hayloft_loadtest_core::history::State;
-use hayloft_proto::admin::{Endpoint, PastFolder};
+use hayloft_proto::admin::{Endpoint, PastFolder, PerNode, RecoveryPointInfo};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -116,24 +116,47 @@ fn a_clock_that_jumps_ahead_expires_no_point() {
     });
 }
 
+/// The number of points that a restore to `at` reads.
+async fn points_used(world: &World, at: &str) -> anyhow::Result<usize> {
+    let (admin, query) = (AdminClient { world, gateway: 0 }, format!("bucket={BUCKET}&at={at}"));
+    let PastFolder { points, .. } = admin.call(Endpoint::ReadRecoveryPoint, query, Value::Null).await?;
+    Ok(points.used.len())
+}
+
+/// Takes a point on node 0 alone, and returns its time.
+async fn take_point(world: &World) -> anyhow::Result<String> {
+    let (admin, query) = (AdminClient { world, gateway: 0 }, format!("node={}", world.id(0)));
+    let taken: PerNode<RecoveryPointInfo> =
+        admin.call(Endpoint::CreateRecoveryPoint, query, Value::Null).await?;
+    Ok(taken.success.into_values().next().unwrap().taken)
+}
+
 #[test]
-fn reading_one_point_alone_warns_only_if_a_wrong_clock_is_the_cause() {
-    for (ahead, has_warning) in [(Duration::ZERO, false), (Duration::from_hours(1), true)] {
-        let test = async |monitor: &Monitor, world: &World| {
-            let admin = AdminClient { world, gateway: 0 };
-            monitor.watch(2 * MINUTE).await?;
-            world.set_clock(0, ahead.as_micros() as i64);
-            monitor.watch(INTERVAL).await?;
-            let nodes = if has_warning { String::new() } else { format!("node={}", world.id(0)) };
-            admin.post_with_query(Endpoint::CreateRecoveryPoint, nodes, Value::Null).await?;
-            let PastFolder { points, warnings, .. } =
-                admin.call(Endpoint::ReadRecoveryPoint, format!("bucket={BUCKET}"), Value::Null).await?;
-            assert_eq!(points.used.len(), 1);
-            assert_eq!(warnings.concat().contains("clocks differ"), has_warning, "{warnings:?}");
-            Ok(())
-        };
-        run(None, |_| {}, test).unwrap();
-    }
+fn a_restore_reads_a_quorum_of_points_although_a_clock_is_or_was_ahead() {
+    let test = async |monitor: &Monitor, world: &World| {
+        world.set_clock(0, Duration::from_hours(1).as_micros() as i64);
+        let at = take_point(world).await?;
+        assert_eq!(points_used(world, &at).await?, 2);
+        world.set_clock(0, 0);
+        assert!(monitor.ctx.put("t", 0, "late", 100, 0).await);
+        monitor.watch(2 * MINUTE).await?;
+        assert_eq!(points_used(world, &at).await?, 2);
+        Ok(())
+    };
+    run(None, |_| {}, test).unwrap();
+}
+
+#[test]
+fn a_restore_leaves_out_points_that_are_old_by_both_clocks() {
+    let test = async |monitor: &Monitor, world: &World| {
+        monitor.watch(2 * MINUTE).await?;
+        let at = take_point(world).await?;
+        assert!(monitor.ctx.put("t", 0, "late", 100, 0).await);
+        monitor.watch(3 * INTERVAL).await?;
+        assert_eq!(points_used(world, &at).await?, 1);
+        Ok(())
+    };
+    run(None, |_| {}, test).unwrap();
 }
 
 #[test]
