@@ -148,7 +148,8 @@ impl Admin {
             RepairType::Scrub(ScrubCommand::Resume) => wire::Repair::ScrubResume,
             RepairType::Scrub(ScrubCommand::Cancel) => wire::Repair::ScrubCancel,
         };
-        if matches!(repair, wire::Repair::TrustLost) {
+        let is_trust = matches!(repair, wire::Repair::TrustLost);
+        if is_trust {
             let preview = self.preview_trust(call).await?;
             if !preview.error.is_empty() || preview.success.values().any(|node| node.partitions_at_risk > 0) {
                 self.require_owner(Endpoint::LaunchRepairOperation, call).await?;
@@ -161,7 +162,13 @@ impl Admin {
             disconnected.chunks(1).map(|node| pool.reconnect_any(node, RECONNECT_TIMEOUT)),
         )
         .await;
-        self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
+        let launched = self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await?;
+        if is_trust {
+            // The trusted rows may be on one node only, and nodes only pull. One that misses this request compares when it reconnects.
+            let compare = wire::LaunchRepair { repair: wire::Repair::Tables };
+            self.call_each(self.membership.connected_nodes(), compare, DEADLINE, |_| Ok(())).await;
+        }
+        Ok(launched)
     }
 
     pub(super) async fn preview_trust(&self, call: &Call) -> AdminResult<PerNode<MetadataTrustPreview>> {

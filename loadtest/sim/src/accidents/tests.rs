@@ -323,6 +323,22 @@ fn trusted_metadata_that_brings_back_an_object_without_its_blocks_is_not_healthy
 }
 
 #[test]
+fn an_object_that_trusted_metadata_brings_back_outlives_that_node() {
+    let rare_comparisons = |knobs: &mut Knobs| {
+        knobs.add_node(0, 0);
+        knobs.workers.anti_entropy_interval = 60 * MINUTE;
+        knobs.workers.block_grace = Duration::from_secs(1);
+    };
+    let accidents = [
+        Accident::RollBack(0),
+        Accident::TrustMetadata,
+        Accident::Stop(0),
+        Accident::ReplaceStoppedNodes { accepts_loss: false },
+    ];
+    assert_eq!(violation(None, rare_comparisons, &accidents), None);
+}
+
+#[test]
 fn abandoned_nodes_that_lose_their_databases_keep_the_fragments_that_the_survivor_lacks() {
     let coded = |knobs: &mut Knobs| {
         (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1));
