@@ -223,11 +223,9 @@ impl Points {
         let (mut untried, mut replies) = (self.recent(&placement), Vec::new());
         let mut failure =
             "no reachable node has a recovery point of that time with this part of the metadata".to_owned();
-        loop {
+        let is_content = matches!(table, TableId::Object | TableId::K2vItem);
+        while !untried.is_empty() && replies.len() < quorum {
             let count = untried.len().min(quorum - replies.len());
-            if count == 0 {
-                return if replies.is_empty() { Err(StoreError::Damaged(failure)) } else { Ok(replies) };
-            }
             let calls: Vec<_> =
                 untried[..count].iter().map(|point| self.call(point.node, point.id, read.clone())).collect();
             let results = join_all(calls).await;
@@ -239,11 +237,19 @@ impl Points {
                     continue;
                 }
                 replies.push(result?);
-                if matches!(table, TableId::Object | TableId::K2vItem) {
+                if is_content {
                     self.findings.lock().used_ms.insert(point.taken_ms);
                 }
             }
         }
+        if replies.is_empty() {
+            return Err(StoreError::Damaged(failure));
+        }
+        if is_content && replies.len() < quorum {
+            let text = "Too few nodes have a point of that time, so objects may be missing or older than they were then. If a node's clock is or was wrong, give the true time, not that of its point.";
+            self.warn(text.to_owned());
+        }
+        Ok(replies)
     }
 
     /// A block list never changes, but its nodes' points may be from before the upload or after the deletion. So any live copy is used.

@@ -116,11 +116,12 @@ fn a_clock_that_jumps_ahead_expires_no_point() {
     });
 }
 
-/// The number of points that a restore to `at` reads.
-async fn points_used(world: &World, at: &str) -> anyhow::Result<usize> {
+/// The number of points that a restore to `at` reads, and whether it warns that they are too few.
+async fn points_used(world: &World, at: &str) -> anyhow::Result<(usize, bool)> {
     let (admin, query) = (AdminClient { world, gateway: 0 }, format!("bucket={BUCKET}&at={at}"));
-    let PastFolder { points, .. } = admin.call(Endpoint::ReadRecoveryPoint, query, Value::Null).await?;
-    Ok(points.used.len())
+    let PastFolder { points, warnings, .. } =
+        admin.call(Endpoint::ReadRecoveryPoint, query, Value::Null).await?;
+    Ok((points.used.len(), warnings.concat().contains("Too few nodes")))
 }
 
 /// Takes a point on node 0 alone, and returns its time.
@@ -136,11 +137,22 @@ fn a_restore_reads_a_quorum_of_points_although_a_clock_is_or_was_ahead() {
     let test = async |monitor: &Monitor, world: &World| {
         world.set_clock(0, Duration::from_hours(1).as_micros() as i64);
         let at = take_point(world).await?;
-        assert_eq!(points_used(world, &at).await?, 2);
+        assert_eq!(points_used(world, &at).await?, (2, false));
         world.set_clock(0, 0);
         assert!(monitor.ctx.put("t", 0, "late", 100, 0).await);
         monitor.watch(2 * MINUTE).await?;
-        assert_eq!(points_used(world, &at).await?, 2);
+        assert_eq!(points_used(world, &at).await?, (2, false));
+        Ok(())
+    };
+    run(None, |_| {}, test).unwrap();
+}
+
+#[test]
+fn a_restore_to_the_time_of_a_clock_that_is_behind_warns() {
+    let test = async |_: &Monitor, world: &World| {
+        world.set_clock(0, -(Duration::from_hours(1).as_micros() as i64));
+        let at = take_point(world).await?;
+        assert_eq!(points_used(world, &at).await?, (1, true));
         Ok(())
     };
     run(None, |_| {}, test).unwrap();
@@ -153,7 +165,7 @@ fn a_restore_leaves_out_points_that_are_old_by_both_clocks() {
         let at = take_point(world).await?;
         assert!(monitor.ctx.put("t", 0, "late", 100, 0).await);
         monitor.watch(3 * INTERVAL).await?;
-        assert_eq!(points_used(world, &at).await?, 1);
+        assert_eq!(points_used(world, &at).await?, (1, true));
         Ok(())
     };
     run(None, |_| {}, test).unwrap();
