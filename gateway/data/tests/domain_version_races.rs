@@ -8,6 +8,7 @@ use hayloft_common::env::Clock as _;
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow};
 use hayloft_common::stamp::Stamp;
+use hayloft_gateway_data::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_gateway_data::{Bucket, DeleteOutcome, DomainError, Gateway, Precondition, VersionName};
 use hayloft_gateway_testing::fixtures::stopping::Watch;
 use hayloft_gateway_testing::fixtures::{body_of, bucket, config, md5_hex, put, put_of};
@@ -251,6 +252,22 @@ async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_
     let result = race.finish(release, &[0, 2]).await;
     assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
     race.assert_listed(&[other, current]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_runs_out_of_attempts_is_not_refused_if_others_have_built_on_them() {
+    let (race, [_, old]) = Race::new().await;
+    let mut update = race.update(old, hold);
+    for round in 0..MAX_WRITE_ATTEMPTS {
+        if round > 0 {
+            // The update learns that its last attempt has committed, and begins again.
+            race.step(&mut update, "prepare", &[0, 1]).await;
+        }
+        race.partial_attempt(&mut update, [0, 1]).await;
+        race.finish(race.update(old, |_| {}), &[0, 1]).await.unwrap();
+    }
+    let result = race.finish(update, &[0, 1]).await;
+    assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]

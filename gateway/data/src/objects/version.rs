@@ -259,17 +259,22 @@ impl Objects {
             Ok(())
         };
         let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, versioning, id: None };
-        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
         for round in 0..MAX_WRITE_ATTEMPTS {
-            match write.run(&mut plan).await? {
+            // After the first round, an attempt has committed, so no error may say that nothing was written.
+            let failed = |error| match error {
+                DomainError::Contention | DomainError::Locked { .. } if round > 0 => {
+                    DomainError::AmbiguousConflict
+                }
+                error => error,
+            };
+            let mut write = self.rows.begin_write(shard_of(bucket, key), key).await.map_err(failed)?;
+            match write.run(&mut plan).await.map_err(failed)? {
                 Outcome::Committed(Committed::Last) => {
                     return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
                 }
                 // An earlier attempt committed, but later writers may have missed the version row that it wrote.
                 // Apply the change again to the current state.
-                Outcome::Committed(Committed::Earlier) => {
-                    write = self.rows.begin_write(shard_of(bucket, key), key).await?;
-                }
+                Outcome::Committed(Committed::Earlier) => {}
                 // Report an unknown outcome, because a read or a concurrent deletion may have seen the version's row of an attempt.
                 Outcome::Aborted(_)
                     if round == 0
@@ -281,7 +286,7 @@ impl Objects {
                 Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
             }
         }
-        Err(write.contention())
+        Err(DomainError::AmbiguousConflict)
     }
 }
 
