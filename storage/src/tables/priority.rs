@@ -98,6 +98,9 @@ impl Tables {
                 .is_some_and(|own| own.id == version.id)
             {
                 Effect::RewritesVersion
+            } else if !row.is_current() && stored.as_ref().is_some_and(|stored| stored.stamp > row.stamp) {
+                // The stored row wins. A deletion carries the version's earlier row, and anti-entropy may deliver its tombstone first.
+                Effect::Neutral
             } else if !version.is_marker() {
                 Effect::AddsVersion
             } else if replaced.is_some_and(|replaced| !replaced.is_marker()) {
@@ -111,4 +114,61 @@ impl Tables {
 
 fn key_of<R: Row>(row: &R) -> ReadRow {
     ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::Engine as _;
+    use crate::meta::memory::MemoryDisk;
+    use crate::tables::Overlay;
+    use hayloft_common::id::{BucketId, VersionId};
+    use hayloft_common::schema::{
+        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion, VersionExtension,
+    };
+    use hayloft_common::stamp::Stamp;
+    use hayloft_proto_rpc::message::table::WriteMode;
+
+    /// A row of one version. An empty `etag` makes it a delete marker, and none makes it a tombstone.
+    fn version_row(micros: u64, etag: Option<&str>) -> RowBytes {
+        let id = VersionId::versioned(Stamp { micros: 1, writer: 1 });
+        let state = etag.map_or(ObjectState::Tombstone, |etag| {
+            let (metadata, data) = (ObjectMetadata::default(), ObjectData::Inline(Vec::new()));
+            let detail = Some(Box::new(ObjectDetail {
+                metadata,
+                checksum: None,
+                parts: Vec::new(),
+                data,
+                sealed: None,
+            }));
+            let (etag, extension) = (etag.to_owned(), VersionExtension::default());
+            ObjectState::Live(Box::new(ObjectVersion {
+                id,
+                modified_ms: 0,
+                size: 0,
+                etag,
+                checksum: None,
+                detail,
+                extension,
+            }))
+        });
+        let (slot, stamp) = (id.slot().unwrap(), Stamp { micros, writer: 1 });
+        let row = ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: "k".into(), slot, stamp, state };
+        RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
+    }
+
+    #[test]
+    fn a_version_that_loses_to_its_stored_tombstone_is_no_new_data() {
+        let (tables, engine) = (Tables::new(1), MemoryDisk::new().open().unwrap());
+        let view = engine.snapshot();
+        let mut overlay = Overlay::new(&*view);
+        tables.apply(&mut overlay, WriteMode::Merge, &[version_row(9, None)], 1).unwrap();
+        overlay.keep();
+        engine.commit(overlay.into_batch(), true).unwrap();
+        for etag in ["e", ""] {
+            let priority =
+                |micros| tables.priority(&*engine.snapshot(), &[version_row(micros, Some(etag))]).unwrap();
+            assert_eq!((priority(8), priority(10)), (Priority::Deletion, Priority::NewData));
+        }
+    }
 }
