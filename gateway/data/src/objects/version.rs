@@ -267,8 +267,7 @@ impl Objects {
                 }
                 error => error,
             };
-            let mut write = self.rows.begin_write(shard_of(bucket, key), key).await.map_err(failed)?;
-            match write.run(&mut plan).await.map_err(failed)? {
+            match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await.map_err(failed)? {
                 Outcome::Committed(Committed::Last) => {
                     return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
                 }
