@@ -30,6 +30,8 @@ pub mod preflight;
 mod process;
 pub mod recovery;
 pub mod rounds;
+#[cfg(test)]
+mod samples;
 pub mod serve;
 pub mod snapshot;
 pub mod space;

@@ -89,10 +89,9 @@ pub(super) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::live_version;
     use hayloft_common::id::{BucketId, VersionId};
-    use hayloft_common::schema::{
-        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, Retention, RetentionMode, VersionExtension,
-    };
+    use hayloft_common::schema::{ObjectMetadata, ObjectState, Retention, RetentionMode};
     use hayloft_common::stamp::Stamp;
 
     fn stamp_at(micros: u64) -> Stamp {
@@ -103,24 +102,7 @@ mod tests {
         let state = lock.map_or(ObjectState::Tombstone, |lock| {
             let mut metadata = ObjectMetadata::default();
             metadata.set_lock(lock);
-            let data = ObjectData::Inline(Vec::new());
-            let detail = Some(Box::new(ObjectDetail {
-                metadata,
-                checksum: None,
-                parts: Vec::new(),
-                data,
-                sealed: None,
-            }));
-            let (etag, modified_ms) = ("e".to_owned(), 0);
-            ObjectState::Live(Box::new(ObjectVersion {
-                id,
-                modified_ms,
-                size: 0,
-                etag,
-                checksum: None,
-                detail,
-                extension: VersionExtension::default(),
-            }))
+            live_version(id, "e", metadata)
         });
         ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: "k".into(), slot, stamp: Stamp::ZERO, state }
     }

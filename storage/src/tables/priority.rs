@@ -121,37 +121,18 @@ mod tests {
     use super::*;
     use crate::meta::Engine as _;
     use crate::meta::memory::MemoryDisk;
+    use crate::samples::live_version;
     use crate::tables::Overlay;
     use hayloft_common::id::{BucketId, VersionId};
-    use hayloft_common::schema::{
-        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion, VersionExtension,
-    };
+    use hayloft_common::schema::{ObjectMetadata, ObjectState};
     use hayloft_common::stamp::Stamp;
     use hayloft_proto_rpc::message::table::WriteMode;
 
     /// A row of one version. An empty `etag` makes it a delete marker, and none makes it a tombstone.
     fn version_row(micros: u64, etag: Option<&str>) -> RowBytes {
         let id = VersionId::versioned(Stamp { micros: 1, writer: 1 });
-        let state = etag.map_or(ObjectState::Tombstone, |etag| {
-            let (metadata, data) = (ObjectMetadata::default(), ObjectData::Inline(Vec::new()));
-            let detail = Some(Box::new(ObjectDetail {
-                metadata,
-                checksum: None,
-                parts: Vec::new(),
-                data,
-                sealed: None,
-            }));
-            let (etag, extension) = (etag.to_owned(), VersionExtension::default());
-            ObjectState::Live(Box::new(ObjectVersion {
-                id,
-                modified_ms: 0,
-                size: 0,
-                etag,
-                checksum: None,
-                detail,
-                extension,
-            }))
-        });
+        let state =
+            etag.map_or(ObjectState::Tombstone, |etag| live_version(id, etag, ObjectMetadata::default()));
         let (slot, stamp) = (id.slot().unwrap(), Stamp { micros, writer: 1 });
         let row = ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: "k".into(), slot, stamp, state };
         RowBytes { table: TableId::Object, bytes: codec::encode(&row) }

@@ -403,30 +403,14 @@ pub(crate) async fn write_merge(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::live_version;
     use hayloft_common::id::BucketId;
-    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectState, VersionExtension};
+    use hayloft_common::schema::{ObjectMetadata, ObjectState};
     use hayloft_common::stamp::Stamp;
 
     #[expect(clippy::unnecessary_wraps, reason = "the type of a row in a reply")]
     fn row(micros: u64, version: Option<u8>) -> Option<Vec<u8>> {
-        let detail = ObjectDetail {
-            metadata: ObjectMetadata::default(),
-            checksum: None,
-            parts: vec![],
-            data: ObjectData::Inline(vec![]),
-            sealed: None,
-        };
-        let live = |id| {
-            ObjectState::Live(Box::new(ObjectVersion {
-                id: VersionId([id; 16]),
-                modified_ms: 0,
-                size: 0,
-                etag: String::new(),
-                checksum: None,
-                detail: Some(Box::new(detail)),
-                extension: VersionExtension::default(),
-            }))
-        };
+        let live = |id| live_version(VersionId([id; 16]), "", ObjectMetadata::default());
         let (stamp, state) = (Stamp { micros, writer: 1 }, version.map_or(ObjectState::Tombstone, live));
         Some(codec::encode(&ObjectRow::current(BucketId([1; 16]), 0, "k".into(), stamp, state)))
     }
