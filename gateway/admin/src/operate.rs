@@ -164,11 +164,23 @@ impl Admin {
         .await;
         let launched = self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await?;
         if is_trust {
-            // The trusted rows may be on one node only, and nodes only pull. One that misses this request compares when it reconnects.
-            let compare = wire::LaunchRepair { repair: wire::Repair::Tables };
-            self.call_each(self.membership.connected_nodes(), compare, DEADLINE, |_| Ok(())).await;
+            self.spread_trusted_rows();
         }
         Ok(launched)
+    }
+
+    /// Asks the nodes to compare their tables, because trusted rows may be on one node only, and nodes only pull. The requests run in the
+    /// background, so that a slow node does not delay the answer. A node that misses its request compares when it reconnects.
+    fn spread_trusted_rows(&self) {
+        for node in self.membership.connected_nodes() {
+            let cluster = self.membership.cluster().clone();
+            self.membership.cluster().env().spawn("spread trusted rows", async move {
+                let compare = wire::LaunchRepair { repair: wire::Repair::Tables };
+                if let Err(error) = cluster.request(node, &compare, DEADLINE).await {
+                    tracing::warn!(%node, %error, "cannot ask a node to pull the trusted rows; it does so at its next comparison");
+                }
+            });
+        }
     }
 
     pub(super) async fn preview_trust(&self, call: &Call) -> AdminResult<PerNode<MetadataTrustPreview>> {
