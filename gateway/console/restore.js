@@ -21,8 +21,14 @@ async function restoreAll(request, proceed) {
   const batches = [];
   /** @param {"restored" | "removed" | "replaced" | "bytes"} name */
   const sum = (name) => batches.reduce((total, batch) => total + (batch[name] ?? 0), 0);
-  do batches.push(await act("RestoreObjects", { ...request, after: batches.at(-1)?.next }));
-  while (batches.at(-1)?.next && proceed(sum("restored")));
+  try {
+    do batches.push(await act("RestoreObjects", { ...request, after: batches.at(-1)?.next }));
+    while (batches.at(-1)?.next && proceed(sum("restored")));
+  } catch (error) {
+    if (request.dryRun || sum("restored") + sum("removed") === 0) throw error;
+    const done = `restoring ${count(sum("restored"), "object")} and deleting ${count(sum("removed"), "newer object")}`;
+    throw new Error(`The restore stopped after ${done}: ${messageOf(error)}`, { cause: error });
+  }
   return {
     restored: sum("restored"),
     removed: sum("removed"),

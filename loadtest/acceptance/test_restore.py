@@ -136,6 +136,22 @@ def test_a_full_cluster_does_not_advise_releasing_what_is_restored(paris: Machin
     assert "recovery-points release" not in result.stderr
 
 
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_a_restore_that_fails_midway_reports_its_changes_and_their_undo(paris: Machine, is_versioned: bool) -> None:
+    put(s3 := photos(paris), {"2026/a": b"too large for the quota"})
+    at = take_point(paris)
+    erase(s3)
+    if is_versioned:
+        s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
+    newer = put(s3, {"2026/b": b"1", "2026/c": b"2"})
+    paris.ctl("bucket", "set-quotas", "photos", "--max-size", 10)
+    text = restore(paris, at, "--prefix", "2026/", "--exact", "--yes", code=1)
+    assert "quota" in text.lower() and "after 0 objects, and has deleted 2 newer ones" in text and not keys(s3)
+    paris.ctl("bucket", "set-quotas", "photos", "--max-size", "none")
+    paris.ctl(*undo_command(text))
+    assert objects(s3) == newer
+
+
 def test_every_kind_of_object_returns_and_outlives_its_point(homes: list[Machine]) -> None:
     paris, s3 = homes[0], photos(homes[0])
     paris.ctl("layout", "config", "--coding", "on")

@@ -89,11 +89,17 @@ pub(super) async fn run(client: &Client, options: &RestoreOptions) -> anyhow::Re
     total.warnings.iter().for_each(|warning| warn(warning));
     match (result, &total.at) {
         (Ok(()), _) => options.report(bucket.as_ref(), &total),
-        (Err(error), Some(_)) if options.yes => Err(error.context(format!(
-            "the restore stopped after {} objects; repeat it with --at {} to continue",
-            total.restored,
-            fixed_time(&total)
-        ))),
+        (Err(error), Some(_)) if options.yes => {
+            if let Some(at) = &total.undo_at {
+                warn(&format!("the restore is incomplete. To undo this: {}", options.undo_command(at)));
+            }
+            Err(error.context(format!(
+                "the restore stopped after {} objects, and has deleted {} newer ones; repeat it with --at {} to continue",
+                total.restored,
+                total.removed,
+                fixed_time(&total)
+            )))
+        }
         (Err(error), _) => Err(match inexact {
             Some(inexact) => anyhow::anyhow!("{inexact:#}\n{error:#}"),
             None => error,

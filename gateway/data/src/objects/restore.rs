@@ -179,15 +179,27 @@ impl Objects {
             // Writes in flight finish after an error too, so that they leave no references behind.
             let Some((outcome, key)) = running.next().await else { break };
             match outcome {
-                Ok(outcome) => restored.record(&key, outcome),
+                Ok(outcome) if failure.is_none() => {
+                    restored.record(&key, outcome);
+                    restored.next = Some(key);
+                }
+                Ok(outcome @ Outcome::Changed { .. }) => restored.record(&key, outcome),
+                Ok(_) => {}
                 Err(error) => failure = failure.or(Some(error)),
             }
-            restored.next = Some(key);
         }
-        if keys.is_empty() {
-            restored.next = next;
+        match failure {
+            Some(error) if job.restore.dry_run || restored.objects + restored.removed == 0 => {
+                return Err(error);
+            }
+            // An error would hide the changes. The next batch begins at the failed key, and reports the error if it lasts.
+            Some(_) if restored.next.is_none() => {
+                restored.next = Some(job.restore.after.clone().unwrap_or_default());
+            }
+            None if keys.is_empty() => restored.next = next,
+            _ => {}
         }
-        failure.map_or(Ok(restored), Err)
+        Ok(restored)
     }
 
     /// Joins a page of each listing. Also returns the key to continue after, if there are more.

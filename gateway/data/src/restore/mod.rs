@@ -68,7 +68,8 @@ impl Past {
         let restore = &Restore { after, ..job.restore.clone() };
         let mut restored = self.present.restore_batch(&Job { restore, ..*job }).await?;
         let next = match restored.next.take() {
-            None if !self.has_items(job).await? => None,
+            // If this check fails, the next batch reports that, so that the error does not hide this one's changes.
+            None if matches!(self.has_items(job).await, Ok(false)) => None,
             None => Some(Position::Items { partition_key: restore.prefix.clone(), sort_key: String::new() }),
             after => Some(Position::Objects { after }),
         };

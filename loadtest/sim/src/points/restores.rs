@@ -76,7 +76,8 @@ impl Restorer {
     async fn restore(&mut self, admin: AdminClient<'_>, folder: Folder, random: &mut StdRng) {
         let response = self.request(admin, &folder, random).await;
         admin.world.log.event("r", format!("restore of {}: {response:?}", folder.prefix));
-        if let Ok(response) = response {
+        // A batch that has failed after a change asks for another one.
+        if let Some(response) = response.ok().filter(|response| response.next.is_none()) {
             return self.compare(folder, &response);
         }
         self.ctx.tally("restore: refused");
