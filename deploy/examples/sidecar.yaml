@@ -9,7 +9,7 @@ spec:
     # With this restart policy, it is ready before the application starts, and stops after it.
     - name: gateway
       restartPolicy: Always
-      image: hayloft:0.5.0
+      image: hayloft:0.6.0
       command: [hayloft, gateway]
       env:
         - { name: HAYLOFT_JOIN_TOKEN_FILE, value: /run/secrets/hayloft/token }

@@ -1,5 +1,5 @@
 # The image of deploy/docs/containers.md, in a registry of yours.
-image: hayloft:0.5.0
+image: hayloft:0.6.0
 
 # `roster`: each pod runs `hayloft server`, and the cluster is encrypted. `secret`: separate storage nodes and gateways share a secret.
 # Empty: a new release gets a roster, and an existing one stays as it is.

@@ -4,7 +4,7 @@
 # A job that was started with a shared secret continues with shared-secret.nomad.hcl.
 variable "image" {
   type    = string
-  default = "hayloft:0.5.0"
+  default = "hayloft:0.6.0"
 }
 
 # The IP addresses of the machines, as Nomad knows them. The first creates the cluster.

@@ -5,7 +5,7 @@
 # The image runs as user 10001, so the volume's directory must belong to it on each machine: chown 10001:10001 DIRECTORY
 variable "image" {
   type    = string
-  default = "hayloft:0.5.0"
+  default = "hayloft:0.6.0"
 }
 
 # host:port of the storage nodes.

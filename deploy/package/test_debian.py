@@ -215,7 +215,7 @@ def test_an_installation_with_one_user_keeps_running_and_can_be_separated(machin
 def test_data_outlives_upgrade_and_removal(machine: pathlib.Path) -> None:
     run("dpkg", "--install", build(1))
     for command in ["hayloft", "hayloft-storage", "hayloft-gateway"]:
-        assert run(command, "--version").endswith(" 0.5.0\n")
+        assert run(command, "--version").endswith(" 0.6.0\n")
     try_out(machine / "empty", run("hayloft", "--version"))
     run("systemd-analyze", "verify", "hayloft-storage.service", "hayloft-gateway.service")
     assert pathlib.Path("/usr/share/man/man1/hayloft-storage.1.gz").exists()

@@ -14,7 +14,7 @@
 /// The oldest protocol version that this release speaks. The crate's README lists the versions.
 pub const PROTOCOL_MIN: u16 = 1;
 /// The newest protocol version that this release speaks. Two peers negotiate the highest common version.
-pub const PROTOCOL_MAX: u16 = 3;
+pub const PROTOCOL_MAX: u16 = 4;
 
 pub mod cluster;
 pub mod error;

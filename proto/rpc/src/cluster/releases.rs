@@ -10,7 +10,8 @@ use std::net::SocketAddr;
 
 /// The first release that speaks each protocol version. A release that adds a capability for gateways raises the protocol version, because that
 /// is all that a gateway reports about itself.
-const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3)), (3, Release(0, 4))];
+const PROTOCOLS: &[(u16, Release)] =
+    &[(1, Release(0, 1)), (2, Release(0, 3)), (3, Release(0, 4)), (4, Release(0, 6))];
 
 /// Whether every program that speaks this protocol is of `release` or later.
 fn protocol_implies_release(protocol: u16, release: Release) -> bool {
