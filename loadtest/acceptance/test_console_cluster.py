@@ -37,7 +37,7 @@ def test_the_overview_shows_zones_gateways_links_and_traffic(home: Cluster, oper
     home.client().put_object(Bucket="dev", Key="counted", Body=b"x" * 5000)
     page = opened(home, operator, "")
     expect(page.get_by_role("heading", name="Healthy")).to_be_visible(timeout=SLOW)
-    expect(page.locator(".stat", has_text="Zones that can fail").locator(".value")).to_have_text("1")
+    expect(page.locator(".stat", has_text="Zone outages that S3 survives").locator(".value")).to_have_text("1")
     expect(page.get_by_text("3 of 3 zones and 3 of 3 nodes up")).to_be_visible()
     expect(page.get_by_text(f"Limited by {os.uname().nodename}")).to_be_visible()
     expect(page.get_by_role("heading", name="Recent events")).to_be_visible()

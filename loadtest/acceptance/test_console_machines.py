@@ -114,10 +114,10 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
     overview = opened(paris, page.context, "")
     expect(overview.locator(".zones .rtt", has_text="bridged")).to_have_count(1, timeout=SLOW)
     check_page(overview, "machines-overview")
-    expect(overview.locator(".verdict.warn")).to_contain_text("Healthy, with 3 warnings", timeout=SLOW)
+    expect(overview.locator(".verdict.warn")).to_contain_text("Healthy, with 1 warning", timeout=SLOW)
     expect(overview.locator("p", has_text="half of its uplink")).to_be_visible()
     overview.locator("p", has_text="only bridge").get_by_role("link", name="How to fix this").click()
-    expect(overview.locator(".manual .wanted")).to_contain_text("Open a second port")
+    expect(overview.locator(".manual .wanted")).to_contain_text("Keep S3 running without your home")
     overview.close()
 
     wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")

@@ -1,6 +1,6 @@
 //! The AcceptWarnings endpoint.
 
-use super::health::{assess, warnings};
+use super::health::warnings;
 use super::{Admin, AdminError, AdminResult};
 use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::setting::number::ACCEPTED_WARNINGS;
@@ -12,9 +12,9 @@ impl Admin {
         self.monitor.poll_nodes().await;
         self.monitor.read_acceptances().await?;
         let mut facts = self.monitor.facts();
-        let present = warnings(&facts);
+        let mut present = warnings(&facts);
         for id in &request.ids {
-            let warning = present.iter().find(|warning| warning.id().as_ref() == Some(id)).ok_or_else(|| {
+            let warning = present.iter().find(|warning| warning.has_id(id)).ok_or_else(|| {
                 let text = format!(
                     "nothing was changed, because no warning has the ID `{id}`. It may have changed or ended: see `hayloft status --details`"
                 );
@@ -24,8 +24,7 @@ impl Admin {
         }
         self.gateway.control.set_record(Targets::BUCKET, ACCEPTED_WARNINGS, &facts.accepted).await?;
         self.monitor.read_acceptances().await?;
-        let mut changed = assess(&facts).warning_details;
-        changed.retain(|warning| warning.id.as_ref().is_some_and(|id| request.ids.contains(id)));
-        Ok(changed)
+        present.retain(|warning| request.ids.iter().any(|id| warning.has_id(id)));
+        Ok(present.into_iter().map(|warning| warning.into_detail(&facts.accepted)).collect())
     }
 }

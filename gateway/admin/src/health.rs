@@ -5,6 +5,8 @@
 
 mod acceptance;
 #[cfg(test)]
+mod acceptance_tests;
+#[cfg(test)]
 mod advice_tests;
 mod capacity;
 mod encryption;
@@ -14,6 +16,9 @@ mod facts;
 mod feeds;
 mod gauges;
 mod hosts;
+mod kind;
+mod layout_risks;
+pub(crate) mod legacy;
 mod links;
 pub(crate) mod locked;
 #[cfg(test)]
@@ -34,6 +39,7 @@ mod routes;
 #[cfg(test)]
 mod share_tests;
 mod shares;
+mod single_points;
 mod space;
 mod spool;
 mod spool_trend;
@@ -53,15 +59,16 @@ pub(super) use {
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::{is_catching_up, is_plain_name, is_writable},
     feeds::unresolved_failures,
+    kind::Kind,
+    layout_risks::layout_warnings,
     links::zone_links,
     next_steps::has_live_majority,
     next_steps::next_steps,
-    problems::Problem,
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     replacements::{has_unrelated_changes, pending_replacements},
     routes::{ANNOUNCE_PORT, bridged_routes, has_open_port},
     spool::suggest_witness,
     survey::{all_feeds, bucket_feed},
-    warnings::{layout_warnings, warnings},
+    warnings::warnings,
 };

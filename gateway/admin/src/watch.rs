@@ -2,7 +2,9 @@
 
 use super::Admin;
 use super::events::HealthTracker;
+use super::health::problem::reportable;
 use hayloft_common::boxed;
+use hayloft_proto::admin::EventKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,22 +34,23 @@ impl Admin {
         if layout.is_empty() {
             return;
         }
+        let machine = self.monitor.own_machine(&rustix::system::uname().nodename().to_string_lossy());
         let tracker = match tracker {
             Some(tracker) => tracker,
             None => match self.gateway.events.list(&self.gateway.items, None, RECENT_EVENTS).await {
                 Ok(events) => {
                     // The cluster has responded for the first time. Refresh the metrics now, so that the first scrape has values.
                     self.monitor.refresh_for_metrics();
-                    tracker.insert(HealthTracker::of(&events))
+                    tracker.insert(HealthTracker::of(&events, &machine))
                 }
                 Err(_) => return,
             },
         };
-        let health = self.monitor.last_health();
-        let warnings = health.alerting_warnings().map(|warning| &warning.what);
-        let problems: Vec<String> = health.problems.iter().chain(warnings).cloned().collect();
-        for (kind, description) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
-            self.gateway.events.record_observation(kind, description);
+        for (kind, key, what) in tracker.observe(&reportable(&self.monitor.last_health(), &machine)) {
+            self.gateway.events.record_problem(kind, key, what);
+        }
+        if let Some(news) = tracker.layout_news(layout.current.version, layout.phase) {
+            self.gateway.events.record_observation(EventKind::News, news);
         }
     }
 }

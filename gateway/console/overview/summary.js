@@ -127,7 +127,7 @@ export function figures(health) {
   const isShort = copies < replicationFactor;
   const items = [
     figure(
-      "Zones that can fail",
+      "Zone outages that S3 survives",
       h("span", { class: isShort && !spare && tone }, spare),
       note(`${zonesUp} of ${count(zones, "zone")} and ${storageNodesUp} of ${count(storageNodes, "node")} up`),
     ),

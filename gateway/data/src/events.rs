@@ -13,7 +13,7 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Context;
-use hayloft_proto::admin::{Event, EventKind, EventList};
+use hayloft_proto::admin::{Event, EventKind, EventList, ProblemKey};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -46,16 +46,37 @@ impl Events {
     pub fn record_change(&self, who: &str, what: String) {
         let now_ms = self.env.wall_millis();
         let suffix = format!("{:08x}", self.env.random_u64() as u32);
-        let event = Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what };
+        let event = Event {
+            at: write_iso(now_ms),
+            kind: EventKind::Change,
+            who: Some(who.to_owned()),
+            what,
+            problem: None,
+        };
         self.enqueue(now_ms, &suffix, event);
     }
 
     /// Records an event that other gateways may observe too.
     pub fn record_observation(&self, kind: EventKind, what: String) {
+        self.record_shared(kind, None, what);
+    }
+
+    /// Records that a problem has begun or ended. Other gateways may observe that too, in other words.
+    pub fn record_problem(&self, kind: EventKind, problem: ProblemKey, what: String) {
+        self.record_shared(kind, Some(problem), what);
+    }
+
+    fn record_shared(&self, kind: EventKind, problem: Option<ProblemKey>, what: String) {
         let now_ms = self.env.wall_millis();
-        let suffix = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
+        let identity =
+            problem.as_ref().map_or_else(|| what.clone(), |key| format!("{} {}", key.kind, key.subject));
+        let suffix = Hash::of(format!("{kind:?} {identity}").as_bytes()).to_string();
         let window_start_ms = now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS;
-        self.enqueue(window_start_ms, &suffix[..8], Event { at: write_iso(now_ms), kind, who: None, what });
+        self.enqueue(
+            window_start_ms,
+            &suffix[..8],
+            Event { at: write_iso(now_ms), kind, who: None, what, problem },
+        );
     }
 
     fn enqueue(&self, key_time_ms: u64, suffix: &str, event: Event) {

@@ -1,5 +1,6 @@
 //! JSON of the event log: incidents and administrative changes (*extension*).
 
+use super::ProblemKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub who: Option<String>,
     pub what: String,
+    /// The problem that began or was resolved; absent before release 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<ProblemKey>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,6 +1,9 @@
 //! JSON of GetClusterHealth, AcceptWarnings and ForgetClusterNode.
 
-use super::{BucketFeed, EncryptionStatus, RecoverySummary, SpaceAccount, SpaceForecast};
+use super::{
+    BucketFeed, EncryptionStatus, Measure, ProblemDetail, ProblemKey, RecoverySummary, SpaceAccount,
+    SpaceForecast,
+};
 use hayloft_common::id::NodeId;
 pub use hayloft_proto_rpc::message::membership::HostingSummary;
 use schemars::JsonSchema;
@@ -87,6 +90,9 @@ pub struct ClusterHealth {
     /// *Extension*; absent before the first layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdicts: Option<Verdicts>,
+    /// *Extension*: the kind, the subject and the measure of each problem; absent before release 0.6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problem_details: Vec<ProblemDetail>,
 }
 
 impl ClusterHealth {
@@ -135,6 +141,10 @@ pub struct WarningDetail {
     /// The ID for AcceptWarnings; `null` if the warning cannot be accepted.
     pub id: Option<String>,
     pub is_accepted: bool,
+    #[serde(flatten)]
+    pub key: ProblemKey,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measure: Option<Measure>,
 }
 
 impl WarningDetail {

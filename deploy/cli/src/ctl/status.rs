@@ -10,17 +10,46 @@ use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     Capacity, ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
-    SpoolState, WitnessStatus,
+    SpoolState, WarningDetail, WarningLevel, WitnessStatus,
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-/// The length of a healthy status.
+/// The number of lines that a healthy status aims for, and one with a problem.
 const BRIEF_LINES: usize = 15;
-/// The fields that a healthy status leaves out.
+const PROBLEM_LINES: usize = 20;
+/// The fields that only `--details` shows.
 const DETAIL_FIELDS: [&str; 6] =
     ["Copies", "Storage nodes", "Partitions", "Unfinished uploads", "Encryption", "Layout version"];
+/// The fields that make way for problems.
+const FIGURE_FIELDS: [&str; 4] = ["Stored", "Locked", "Usable space", "Erasure coding"];
+
+/// Which of the less important parts a status without `--details` shows.
+#[derive(Clone, Copy)]
+struct Shown {
+    figures: bool,
+    risks: bool,
+    /// The nodes that are up and have a role.
+    working_nodes: bool,
+}
+
+impl Shown {
+    const ALL: Self = Self { figures: true, risks: true, working_nodes: true };
+    /// The choices for a healthy status, and for one with a problem. The first that fits is taken, or else the last.
+    const HEALTHY: [Self; 2] = [Self::ALL, Self { working_nodes: false, ..Self::ALL }];
+    const PROBLEM: [Self; 5] = [
+        Self::ALL,
+        Self { figures: false, ..Self::ALL },
+        Self { figures: false, risks: false, working_nodes: true },
+        Self { figures: false, risks: true, working_nodes: false },
+        Self { figures: false, risks: false, working_nodes: false },
+    ];
+
+    fn includes(self, warning: &WarningDetail) -> bool {
+        self.risks || warning.level != WarningLevel::Risk
+    }
+}
 
 /// Where this machine's configuration is, for commands that act on its daemons.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -32,7 +61,7 @@ pub struct ConfigLocation {
     /// The directory that was given to `hayloft init` or `hayloft join` as --dir
     #[arg(long = "dir", alias = "prefix", value_name = "DIR")]
     pub(crate) prefix: Option<PathBuf>,
-    /// Show all tables and the accepted warnings, even if nothing needs attention
+    /// Also show disks, space, recovery points, routes, traffic and the accepted warnings
     // Only `status` uses and lists it. It is here because the type of `Command::Status` is released.
     #[arg(long, hide = true)]
     pub(crate) details: bool,
@@ -73,11 +102,15 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     }
 }
 
-fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
+fn nodes(status: &ClusterStatus, health: &ClusterHealth, shown: Shown) -> String {
+    if status.nodes.is_empty() {
+        return "\nNo storage node is known yet.\n".to_owned();
+    }
+    let is_working = |node: &Node| (node.role.is_some() || node.bridge_only) && state(node, health) == "up";
     let name = if status.nodes.iter().any(|node| node.machine.is_some()) { "Machine" } else { "Hostname" };
     let mut table =
         Table::new(&["ID", name, "Address", "Zone", ">Capacity", ">Free", "Tags", "State", "Version"]);
-    for node in &status.nodes {
+    for node in status.nodes.iter().filter(|node| shown.working_nodes || !is_working(node)) {
         let role = node.role.as_ref().or(node.staged_role.as_ref());
         let staged = if node.role.is_none() { " (staged)" } else { "" };
         let spool = if role.is_some_and(|role| role.witness) { " spool" } else { "" };
@@ -107,7 +140,7 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             node.garage_version.clone().unwrap_or_default(),
         ]);
     }
-    table.or_if_empty("No storage node is known yet.\n")
+    if table.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
 /// Formats the table of indirect connections: those relayed through a bridge node, and those that the destination dialled in reverse.
@@ -141,16 +174,39 @@ fn show(
     history: &ClusterLayoutHistory,
     details: bool,
 ) -> String {
-    let is_brief = !details && !needs_attention(health) && status.next_steps.is_empty();
-    let mut summary = summary(status, health, history);
-    summary.retain(|(name, _)| !is_brief || !DETAIL_FIELDS.contains(name));
-    let (head, messages) = (fields(&summary), messages(status, health));
-    if !is_brief {
-        return format!("{head}\n{}{}{messages}", tables(status, health), accepted(health));
+    let (summary, steps) = (summary(status, health, history), next_steps(status));
+    if details {
+        let (messages, tables) = (messages(health, Shown::ALL), tables(status, health));
+        return [fields(&summary), messages, tables, accepted(health), steps].concat();
     }
-    let end = "\n`hayloft status --details` shows nodes, disks, recovery points and accepted warnings.\n";
-    let with_nodes = format!("{head}\n{}{messages}{end}", nodes(status, health));
-    if with_nodes.lines().count() <= BRIEF_LINES { with_nodes } else { head + &messages + end }
+    let brief = |shown: &Shown| {
+        let mut summary = summary.clone();
+        summary.retain(|(name, _)| {
+            !DETAIL_FIELDS.contains(name) && (shown.figures || !FIGURE_FIELDS.contains(name))
+        });
+        let hidden =
+            health.warning_details.iter().filter(|warning| !warning.is_accepted && !shown.includes(warning));
+        let warnings = match hidden.count() {
+            0 => "accepted warnings".to_owned(),
+            1 => "1 more warning".to_owned(),
+            count => format!("{count} more warnings"),
+        };
+        let end =
+            format!("\n`hayloft status --details` shows all nodes, disks, recovery points and {warnings}.\n");
+        [fields(&summary), messages(health, *shown), nodes(status, health, *shown), steps.clone(), end]
+            .concat()
+    };
+    let is_healthy = !needs_attention(health) && steps.is_empty();
+    let (choices, limit) =
+        if is_healthy { (&Shown::HEALTHY[..], BRIEF_LINES) } else { (&Shown::PROBLEM[..], PROBLEM_LINES) };
+    let mut text = String::new();
+    for shown in choices {
+        text = brief(shown);
+        if text.lines().count() <= limit {
+            break;
+        }
+    }
+    text
 }
 
 fn tables(status: &ClusterStatus, health: &ClusterHealth) -> String {
@@ -158,7 +214,7 @@ fn tables(status: &ClusterStatus, health: &ClusterHealth) -> String {
         let account = health.nodes.iter().find(|reported| reported.id == node.id)?.space?;
         Some((node.name().map_or_else(|| node.id.short(), str::to_owned), account))
     });
-    nodes(status, health)
+    nodes(status, health, Shown::ALL)
         + &disks(&status.nodes)
         + &space::accounts(accounts)
         + &recovery_points::status_section(status, health)
@@ -187,7 +243,7 @@ fn summary(
         pairs.push(("Copies", format!("{serving} of {replication_factor} serving{scope}")));
         let (up, total, tolerated) =
             (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
-        pairs.push(("Zones", format!("{up} of {total} up, {tolerated} more can fail")));
+        pairs.push(("Zones", format!("{up} of {total} up, {tolerated} more can fail without stopping S3")));
     }
     if health.partitions > 0 {
         pairs.push(("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)));
@@ -211,14 +267,13 @@ fn summary(
     pairs
 }
 
-/// The problems, the warnings and the next steps.
-fn messages(status: &ClusterStatus, health: &ClusterHealth) -> String {
-    let mut text = String::new();
-    if !health.problems.is_empty() {
-        text += "\nProblems:\n";
-    }
-    text += &problems(health);
-    text += &show_steps(&status.next_steps);
+fn messages(health: &ClusterHealth, shown: Shown) -> String {
+    let heading = if health.problems.is_empty() { "" } else { "\nProblems:\n" };
+    heading.to_owned() + &problems_and_warnings(health, shown)
+}
+
+fn next_steps(status: &ClusterStatus) -> String {
+    let mut text = show_steps(&status.next_steps);
     if status.layout_version == 0 && status.next_steps.is_empty() {
         let hint = if status.nodes.iter().any(|node| node.machine.is_some()) {
             "Next, if this cluster is new, repeat `hayloft init` on its first machine to apply the first layout."
@@ -303,6 +358,10 @@ pub(super) fn verdict(health: &ClusterHealth) -> String {
 
 /// Formats each problem with its advice, followed by the warnings.
 pub(super) fn problems(health: &ClusterHealth) -> String {
+    problems_and_warnings(health, Shown::ALL)
+}
+
+fn problems_and_warnings(health: &ClusterHealth, shown: Shown) -> String {
     let mut text = String::new();
     for (i, problem) in health.problems.iter().enumerate() {
         let _ = writeln!(text, "- {}", printable(problem));
@@ -310,12 +369,13 @@ pub(super) fn problems(health: &ClusterHealth) -> String {
             let _ = writeln!(text, "  {}", printable(advice));
         }
     }
-    let open = health.warning_details.iter().filter(|warning| !warning.is_accepted).map(|warning| {
-        match &warning.id {
-            Some(id) => format!("{} To accept this: `hayloft accept {id}`.", warning.text()),
-            None => warning.text(),
-        }
-    });
+    let open =
+        health.warning_details.iter().filter(|warning| !warning.is_accepted && shown.includes(warning)).map(
+            |warning| match &warning.id {
+                Some(id) => format!("{} To accept this: `hayloft accept {id}`.", warning.text()),
+                None => warning.text(),
+            },
+        );
     // Gateways before 0.5 send only the texts.
     let warnings = if health.warning_details.is_empty() { health.warnings.clone() } else { open.collect() };
     text + &show_warnings(&warnings)
@@ -404,6 +464,48 @@ mod tests {
         assert!(text.contains("on the nodes that are up") && text.contains("to read all data"), "{text}");
     }
 
+    /// The status of `count` nodes, of which the first is down, with this many standing risks.
+    fn degraded(count: usize, risks: usize) -> String {
+        let node = |n: usize| {
+            json!({"id": format!("{n:02x}").repeat(32), "isUp": n > 0, "draining": false, "machine": format!("m{n}"),
+                "role": {"zone": "a", "capacity": 1, "tags": []},
+                "disks": [{"path": "/disk1", "available": 1, "total": 2}]})
+        };
+        let status = json!({"layoutVersion": 1, "nodes": (0..count).map(node).collect::<Vec<_>>()});
+        let risk = json!({"level": "risk", "what": "A risk.", "advice": "", "manual": "", "id": "abc", "isAccepted": false});
+        let health = json!({"status": "degraded", "knownNodes": count, "connectedNodes": count - 1, "storageNodes": count,
+            "storageNodesUp": count - 1, "storageNodesOk": count - 1, "partitions": 256, "partitionsQuorum": 256, "partitionsAllOk": 0,
+            "verdicts": {"data": "Survives.", "service": "Works.", "zoneLossesSurvived": 1},
+            "redundancy": {"replicationFactor": 3, "copies": 2, "zones": 3, "zonesUp": 2, "zoneFailuresTolerated": 0},
+            "stored": {"buckets": 1, "objects": 1, "bytes": 1, "uploadBytes": 0},
+            "capacity": {"freeBytes": 1, "totalBytes": 2, "limitedBy": "m1", "estimated": true},
+            "problems": ["Storage node m0 is down."], "advice": ["Start it."], "warningDetails": vec![risk; risks]});
+        let history = json!({"currentVersion": 1, "minAck": 1, "versions": [], "phase": "stable"});
+        show(
+            &serde_json::from_value(status).unwrap(),
+            &serde_json::from_value(health).unwrap(),
+            &serde_json::from_value(history).unwrap(),
+            false,
+        )
+    }
+
+    #[test]
+    fn a_node_that_is_down_comes_first_and_fits_into_20_lines() {
+        for (count, risks) in
+            [3, 6, 30].into_iter().flat_map(|count| [0, 1, 3, 12].map(|risks| (count, risks)))
+        {
+            let text = degraded(count, risks);
+            assert!(text.lines().count() <= 20 && text.starts_with("Data:"), "{text}");
+            assert!(
+                text.find("Problems:\n- Storage node m0").unwrap() < text.find("DOWN").unwrap(),
+                "{text}"
+            );
+            assert!(count > 3 || text.contains(" m2 "), "{text}");
+            let is_counted = text.contains(&format!("{risks} more warning"));
+            assert!(text.matches("A risk.").count() == risks || is_counted, "{text}");
+        }
+    }
+
     #[test]
     fn nodes_are_shown_with_role_and_state() {
         let status = json!({"layoutVersion": 1, "nodes": [
@@ -421,7 +523,7 @@ mod tests {
             &serde_json::from_value(status).unwrap(),
             &serde_json::from_value(health).unwrap(),
             &serde_json::from_value(history).unwrap(),
-            false,
+            true,
         );
         let lines: Vec<_> = text.lines().skip_while(|line| !line.starts_with("ID")).collect();
         assert_eq!(

@@ -1,14 +1,14 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, AlertProblem, Observation};
+use crate::health::Kind;
+use crate::health::problem::{Problem, Subject, gateway_of, reportable};
 use hayloft_gateway_jobs::delivery::Heading;
-use hayloft_proto::admin::{ClusterHealth, HealthStatus};
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, ProblemDetail};
 use serde::Serialize;
 
 /// The maximum length of an alert's text. Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const MAX_TEXT_BYTES: usize = 1800;
-/// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
-const GATEWAY_PHRASES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
 
 /// Collects the current problems and warnings. `knows_feeds` is false until the change feeds have been checked.
 pub(super) fn observation(
@@ -17,24 +17,21 @@ pub(super) fn observation(
     instance: &str,
     machine: &str,
 ) -> Observation {
-    let to_alert = |what: &str, advice: &str| {
-        let with_machine = GATEWAY_PHRASES.iter().fold(what.to_owned(), |text, (phrase, replacement)| {
-            text.replace(phrase, &format!("{replacement} on {machine}"))
-        });
-        AlertProblem {
-            gateway: (with_machine != what).then(|| instance.to_owned()),
-            what: with_machine,
-            advice: advice.to_owned(),
-        }
-    };
     let has_quorum = health.partitions > 0 && health.partitions_quorum == health.partitions;
-    let outage = (!has_quorum)
-        .then(|| to_alert("Requests fail: too few storage nodes are reachable for a quorum.", ""));
-    let cluster = health.problems.iter().zip(&health.advice).map(|(what, advice)| to_alert(what, advice));
-    let is_partial = health.status == HealthStatus::Unavailable || !knows_feeds;
-    let warnings = health.alerting_warnings().map(|warning| to_alert(&warning.what, &warning.advice));
-    let problems = outage.into_iter().chain(cluster).chain(warnings).collect();
-    Observation { problems, lingering: Vec::new(), is_partial }
+    let outage = (!has_quorum).then(|| Problem::new(Kind::NoQuorum, Subject::cluster(), "").into_detail());
+    let problems = outage.into_iter().chain(reportable(health, machine));
+    Observation {
+        problems: problems.map(|problem| to_alert(problem, instance)).collect(),
+        lingering: Vec::new(),
+        is_partial: health.status == HealthStatus::Unavailable || !knows_feeds,
+    }
+}
+
+pub(super) fn to_alert(
+    ProblemDetail { key, what, advice, .. }: ProblemDetail,
+    instance: &str,
+) -> AlertProblem {
+    AlertProblem { gateway: gateway_of(&key).map(|_| instance.to_owned()), problem: Some(key), what, advice }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -133,11 +130,12 @@ mod tests {
     use crate::alerts::tests::problem;
     use serde_json::json;
 
-    fn health(status: &str, with_quorum: usize, problems: &[&str]) -> ClusterHealth {
+    fn health(status: &str, with_quorum: usize, problems: &[(&str, &str)]) -> ClusterHealth {
+        let detail = |(subject, what): &(&str, &str)| json!({"kind": "Any", "subject": subject, "what": what, "advice": "Check it.", "manual": ""});
         serde_json::from_value(json!({
             "status": status, "knownNodes": 3, "connectedNodes": 2, "storageNodes": 3, "storageNodesUp": 2, "storageNodesOk": 2,
             "partitions": 256, "partitionsQuorum": with_quorum, "partitionsAllOk": 0, "summary": "Summary.",
-            "problems": problems, "advice": vec!["Check it."; problems.len()],
+            "problemDetails": problems.iter().map(detail).collect::<Vec<_>>(),
         }))
         .unwrap()
     }
@@ -170,7 +168,10 @@ mod tests {
 
     #[test]
     fn a_problem_of_this_gateway_names_it() {
-        let texts = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
+        let texts = [
+            ("node:1", "Disk /this gateway is full."),
+            ("gateway", "The certificate of this gateway has expired."),
+        ];
         let problems = observation(&health("degraded", 256, &texts), false, "id", "pi").problems;
         assert_eq!((problems[0].gateway.as_deref(), problems[1].gateway.as_deref()), (None, Some("id")));
         assert_eq!(problems[1].what, "The certificate of the gateway on pi has expired.");

@@ -11,7 +11,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{Monitor, Problem, assess, unresolved_failures};
+use super::health::{Monitor, assess, unresolved_failures};
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::setting::number::ALERTS;
 use hayloft_common::schema::setting::{Destination, Targets, Webhook};
@@ -22,7 +22,7 @@ use hayloft_gateway_jobs::lease::NodeLease;
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
-use state::{Alert, AlertProblem, AlertScope, Record, Tracker};
+use state::{Alert, AlertScope, Record, Tracker};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -206,9 +206,8 @@ impl Alerts {
         let mut observation =
             message::observation(&health, facts.feeds.is_some(), &self.instance, &self.machine());
         let failures = unresolved_failures(facts.feeds.as_deref().unwrap_or_default()).into_iter();
-        let to_alert =
-            |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
-        observation.lingering = failures.map(to_alert).collect();
+        observation.lingering =
+            failures.map(|problem| message::to_alert(problem.into_detail(), &self.instance)).collect();
         tracker.observe(self.now(), observation);
         health
     }

@@ -1,6 +1,7 @@
 //! Decides which alerts are due. Pure: the caller supplies the time, the current problems and the stored record.
 
-use crate::health::problem::problem_key;
+use crate::health::legacy::legacy_key;
+use hayloft_proto::admin::ProblemKey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,9 @@ const MAX_REPORTED: usize = 4 * MAX_PROBLEMS;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AlertProblem {
     pub what: String,
+    /// Absent if a gateway of release 0.5 has written the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<ProblemKey>,
     #[serde(skip)]
     pub advice: String,
     /// The reporting gateway, for a problem that only that gateway can detect, such as one with its certificate.
@@ -27,13 +31,12 @@ pub(super) struct AlertProblem {
 }
 
 impl AlertProblem {
-    /// Identifies the problem regardless of the numbers in its text.
     fn key(&self) -> Key {
-        (problem_key(&self.what), self.gateway.clone())
+        (self.problem.clone().unwrap_or_else(|| legacy_key(&self.what)), self.gateway.clone())
     }
 }
 
-type Key = (String, Option<String>);
+type Key = (ProblemKey, Option<String>);
 
 /// The stored record: for each target, the problems that it has been alerted to, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +46,15 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// Gives each entry that has only a sentence the key of the problem in `known` with that sentence.
+    fn identify<'a>(&mut self, known: impl Iterator<Item = &'a AlertProblem> + Clone) {
+        for entry in self.reported.values_mut().flatten().filter(|entry| entry.problem.is_none()) {
+            let key = entry.key();
+            let same = known.clone().find(|other| (legacy_key(&other.what), other.gateway.clone()) == key);
+            entry.problem = same.and_then(|other| other.problem.clone());
+        }
+    }
+
     fn set(&mut self, target: &str, key: &Key, problem: Option<&AlertProblem>) {
         let reported = self.reported.entry(target.to_owned()).or_default();
         match problem {
@@ -115,6 +127,7 @@ impl Tracker {
 
     pub(super) fn observe(&mut self, now: Duration, mut observation: Observation) {
         let step = now.saturating_sub(self.observed_at).min(MAX_STEP);
+        self.record.identify(observation.problems.iter().chain(&observation.lingering));
         let is_reported = |problem: &AlertProblem| {
             self.record.reported.values().flatten().any(|known| known.key() == problem.key())
         };
@@ -180,7 +193,9 @@ impl Tracker {
 
     /// Merges unsaved deliveries into the freshly read record and drops unsubscribed targets. Returns the record to store, if it changed.
     pub(super) fn merge(&mut self, stored: &Record, targets: &[&str]) -> Option<Record> {
-        self.record = stored.clone();
+        // An entry keeps its key although a gateway of release 0.5 has rewritten the record without it.
+        let earlier = std::mem::replace(&mut self.record, stored.clone());
+        self.record.identify(earlier.reported.values().flatten().chain(&self.present.problems));
         for ((target, key), problem) in &self.unsaved {
             self.record.set(target, key, problem.as_ref());
         }

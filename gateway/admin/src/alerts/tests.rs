@@ -1,6 +1,7 @@
 //! Tests of the alert state machine with synthetic timelines.
 
 use super::state::{Alert, AlertProblem, AlertScope, MAX_PROBLEMS, Observation, Record, Tracker};
+use hayloft_proto::admin::ProblemKey;
 use std::time::Duration;
 
 const TARGET: &str = "phone";
@@ -8,8 +9,10 @@ const DOWN: &str = "Storage node lyon is down.";
 const REFILL: &str = "Storage node lyon is being refilled.";
 const OUTAGE: &str = "Requests fail.";
 
+/// A problem whose key is its sentence up to a colon.
 pub(super) fn problem(what: &str) -> AlertProblem {
-    AlertProblem { what: what.to_owned(), advice: String::new(), gateway: None }
+    let key = ProblemKey { kind: what.split(':').next().unwrap().to_owned(), subject: "cluster".to_owned() };
+    AlertProblem { what: what.to_owned(), problem: Some(key), advice: String::new(), gateway: None }
 }
 
 fn texts(problems: &[AlertProblem]) -> Vec<&str> {
@@ -101,6 +104,34 @@ fn a_new_kind_of_problem_alerts_but_changed_numbers_do_not() {
 }
 
 #[test]
+fn problems_are_told_apart_by_their_keys_and_not_their_sentences() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    assert_eq!(gateway.run(record, 100, &["Zone 1st: is down."]).len(), 1);
+    assert_eq!(gateway.run(record, 100, &["Zone 1st: cannot be reached."]), []);
+    assert_eq!(
+        texts(&gateway.run(record, 100, &["Zone 1st: down", "Zone 2nd: down"])[0].began),
+        ["Zone 2nd: down"]
+    );
+}
+
+#[test]
+fn an_alert_that_release_0_5_has_recorded_is_not_repeated_and_ends_once() {
+    let stored = || {
+        serde_json::from_str::<Record>(r#"{"reported":{"phone":[{"what":"Disk /a is low: 2 GB left."}]}}"#)
+            .unwrap()
+    };
+    let (mut gateway, present) = (Gateway::start("a"), ["Disk /a is low: 1 GB left."]);
+    // A gateway of that release may rewrite the record at any time.
+    for _ in 0..2 {
+        assert_eq!(gateway.run(&mut stored(), 200, &present), []);
+    }
+    let record = &mut stored();
+    assert_eq!(gateway.run(record, 20, &[]), [], "the end is debounced");
+    assert_eq!(gateway.run(record, 600, &[]).len(), 1);
+    assert_eq!(*record, Record::default());
+}
+
+#[test]
 fn simultaneous_problems_share_a_message() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     assert_eq!(gateway.run(record, 8, &[DOWN]), []);
@@ -134,11 +165,10 @@ fn a_restart_or_a_new_lease_holder_repeats_nothing() {
 #[test]
 fn a_failure_timer_reset_by_a_restart_is_not_a_resolution() {
     let record = &mut Record::default();
-    let start =
-        || Gateway { lingering: vec![problem("It has been failing for 14 s.")], ..Gateway::start("a") };
+    let start = || Gateway { lingering: vec![problem("It has been failing: 14 s.")], ..Gateway::start("a") };
     let mut gateway = start();
     assert_eq!(gateway.run(record, 300, &[]), []);
-    assert_eq!(gateway.run(record, 100, &["It has been failing for 5 min."]).len(), 1);
+    assert_eq!(gateway.run(record, 100, &["It has been failing: 5 min."]).len(), 1);
     let mut restarted = start();
     assert_eq!(restarted.run(record, 300, &[]), []);
     restarted.lingering.clear();

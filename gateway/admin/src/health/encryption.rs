@@ -1,23 +1,18 @@
 //! The state of encryption and its problems: missing keys, rejected rows, and a conversion or rotation that cannot finish.
 
 use super::facts::Facts;
-use super::problems::{Problem, problem};
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use hayloft_common::crypt::{KeyState, PLAINTEXT, Rejection};
 use hayloft_common::id::NodeId;
 use hayloft_gateway_jobs::reseal::{Stage, Wait};
 use hayloft_proto::admin::{
     EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, RejectedRows, RejectionCause,
+    Unit,
 };
 use hayloft_proto::roster::row_keys::Rejections;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-const WAITS_FOR_KEY: &str = "troubleshooting.md#a-gateway-waits-for-the-key";
-const REJECTED_ROWS: &str = "troubleshooting.md#rows-are-rejected";
-const OLDER_SNAPSHOT: &str = "encryption.md#restore-an-older-metadata-snapshot";
-const STOLEN_GATEWAY: &str = "encryption.md#revoke-a-stolen-gateway";
-const ENCRYPT: &str = "encryption.md#encrypt-an-existing-cluster";
-const ROTATE: &str = "encryption.md#rotate-the-keys";
 
 pub(crate) fn encryption_state(facts: &Facts) -> EncryptionState {
     let keys = facts.encryption.keys;
@@ -111,14 +106,13 @@ pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
 /// Lists the encryption problems with their advice, then the warnings. Unlike the health report, this list may contain object keys.
 pub(crate) fn encryption_notes(facts: &Facts) -> Vec<String> {
     let problems = problems(facts).into_iter().chain(stalled_change(facts));
-    let mut notes: Vec<String> =
-        problems.map(|problem| format!("{} {}", problem.what, problem.advice)).collect();
+    let mut notes: Vec<String> = problems.map(|problem| problem.text()).collect();
     for wait in &facts.encryption.progress.waiting {
         if let Wait::Uploads { examples, .. } = wait {
             notes.extend(examples.iter().map(|upload| format!("Open upload: {upload}")));
         }
     }
-    notes.extend(warnings(facts));
+    notes.extend(warnings(facts).iter().map(Problem::text));
     notes
 }
 
@@ -126,9 +120,9 @@ pub(crate) fn encryption_notes(facts: &Facts) -> Vec<String> {
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let mut all = Vec::new();
     if facts.encryption.lacks_keys {
-        all.push(problem(
-            WAITS_FOR_KEY,
-            "This gateway has not received the cluster's keys, so it cannot serve requests.".to_owned(),
+        all.push(Problem::new(
+            Kind::KeysMissing,
+            Subject::gateway(),
             "Start another gateway, which passes them on. If there is none, run `hayloft recover` on this machine, with the recovery key.",
         ));
     }
@@ -137,50 +131,42 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     // `recent` includes removed nodes, because the rows may have come from one.
     all.extend(recent_rejections(facts).iter().map(|rows| rejection(facts, rows, &recent)));
     all.extend(facts.encryption.removed_gateways_with_key.iter().map(|name| {
-        problem(
-            STOLEN_GATEWAY,
-            format!("The gateway of the removed machine {name} may still hold the current key."),
+        Problem::new(
+            Kind::RemovedGatewayHasKey,
+            Subject::new("machine", name, name),
             "Run `hayloft rotate --yes`, so that it cannot read new data.",
         )
     }));
     all
 }
 
-pub(super) fn warnings(facts: &Facts) -> Vec<String> {
+pub(super) fn warnings(facts: &Facts) -> Vec<Problem> {
     let names = &facts.encryption.gateways_without_key;
     // If this gateway lacks the keys, that is already reported as a problem, with the same advice.
     let without_key = (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
-        format!(
-            "The gateway on {} has not received the cluster's keys. If this lasts, it may have joined with an expired token: remove it, \
-             or if it is yours, run `hayloft rotate --yes`.",
-            names.join(", ")
-        )
+        let advice = "If this lasts, it may have joined with an expired token: remove it, or if it is yours, run `hayloft rotate --yes`.";
+        Problem::new(Kind::GatewaysWithoutKey, Subject::new("machines", &names.join(","), names.join(", ")), advice)
     });
     let cleanup = (facts.encryption.progress.stage == Stage::Cleanup).then(|| {
-        "The storage nodes still hold plaintext from before the conversion, and are erasing it. That takes about 30 minutes, and \
-         needs every node. Recovery points keep theirs until they expire."
-            .to_owned()
+        let advice = "That takes about 30 minutes, and needs every node. Recovery points keep theirs until they expire.";
+        Problem::new(Kind::PlaintextRemains, Subject::cluster(), advice)
     });
     without_key.into_iter().chain(cleanup).collect()
 }
 
 /// The health problem for one node's rejected rows. `recent` lists all nodes with recent rejections, earliest first.
 fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Problem {
-    let (manual, kind, cause) = match rows.cause {
-        RejectionCause::Forged => (
-            REJECTED_ROWS,
-            "that were altered or forged",
-            "Its metadata is damaged, or somebody has tampered with it.",
-        ),
+    let (kind, cause) = match rows.cause {
+        RejectionCause::Forged => {
+            (Kind::RowsForged, "Its metadata is damaged, or somebody has tampered with it.")
+        }
         RejectionCause::Unauthenticated => (
-            REJECTED_ROWS,
-            "that are not encrypted",
+            Kind::RowsNotEncrypted,
             "If you have restored metadata from before the cluster was encrypted, run `hayloft encrypt --readmit --yes`. Otherwise do \
              not: the rows may be forged.",
         ),
         RejectionCause::Retired => (
-            OLDER_SNAPSHOT,
-            "of a retired key generation",
+            Kind::RowsRetired,
             "If you have restored metadata from before a key rotation, run `hayloft rotate --readmit --yes`. Otherwise do not: the \
              rows may be replayed or forged.",
         ),
@@ -195,32 +181,30 @@ fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Pro
             facts.cli_name(rows.node)
         ),
     };
-    problem(
-        manual,
-        format!("Storage node {} sent rows {kind}, which the gateway rejected.", rows.name),
-        format!("{cause} {suspect} `hayloft encryption` names the last row."),
-    )
+    let advice = format!("{cause} {suspect} `hayloft encryption` names the last row.");
+    Problem::new(kind, facts.subject(rows.node), advice).measure(rows.count, Unit::Count)
 }
 
 /// The problems that block a conversion or rotation. Empty while it makes progress.
 pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
-    let (manual, subject) = match encryption_state(facts) {
-        EncryptionState::Converting => (ENCRYPT, "The encryption of existing data"),
-        EncryptionState::Rotating => (ROTATE, "The key rotation"),
+    let (blocked, failing) = match encryption_state(facts) {
+        EncryptionState::Converting => (Kind::EncryptionBlocked, Kind::EncryptionFailing),
+        EncryptionState::Rotating => (Kind::RotationBlocked, Kind::RotationFailing),
         EncryptionState::Off | EncryptionState::On => return Vec::new(),
     };
     let progress = &facts.encryption.progress;
     let to_problem = |wait: &Wait| {
-        let what = format!("{subject} is waiting for {}.", describe_wait(facts, wait));
-        Some(problem(manual, what, remedy(facts, wait)?))
+        let subject = match wait {
+            Wait::Node { node, .. } => facts.subject(*node),
+            Wait::Uploads { .. } => Subject::new("data", "uploads", ""),
+            Wait::Objects { .. } => Subject::new("data", "objects", ""),
+            Wait::WritesInFlight | Wait::LayoutChange => return None,
+        };
+        Some(Problem::new(blocked, subject, remedy(facts, wait)?).detail(describe_wait(facts, wait)))
     };
     let mut all: Vec<Problem> = progress.waiting.iter().filter_map(to_problem).collect();
     if let Some(error) = progress.last_error.as_ref().filter(|_| all.is_empty()) {
-        all.push(problem(
-            manual,
-            format!("{subject} has failed, and is being retried."),
-            format!("Last error: {error}"),
-        ));
+        all.push(Problem::new(failing, Subject::cluster(), format!("Last error: {error}")));
     }
     all
 }

@@ -4,6 +4,7 @@
 //! `force-new-cluster` created without a quorum.
 
 use super::acceptance::Accepted;
+use super::problem::Subject;
 use super::spool_trend::SpoolTrend;
 use hayloft_common::capability::{OldMember, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
@@ -210,6 +211,10 @@ impl Facts {
     pub(super) fn name(&self, id: NodeId) -> String {
         let name = self.nodes.get(&id).and_then(NodeFacts::name);
         name.map_or(id.short(), |name| format!("{name} ({})", id.short()))
+    }
+
+    pub(super) fn subject(&self, id: NodeId) -> Subject {
+        Subject::node(id, self.name(id))
     }
 
     /// The nodes' names, separated by commas. Empty if there are none.

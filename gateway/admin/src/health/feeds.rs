@@ -1,14 +1,14 @@
 //! Health checks for change feed subscribers. These are warnings: the cluster's own data is not at risk.
 
-use super::problems::{Problem, problem};
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use hayloft_common::config::size::human_duration;
-use hayloft_proto::admin::{BucketFeed, FeedSubscriber, SubscriberKind};
+use hayloft_proto::admin::{BucketFeed, FeedSubscriber, SubscriberKind, Unit};
 use std::time::Duration;
 
 /// How long a receiver may fail before a warning is raised. A shorter failure is probably a restart.
 const GRACE_SECS: u64 = 300;
 const DAY_SECS: u64 = 86_400;
-const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
 
 pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
     let subscribers =
@@ -31,13 +31,17 @@ pub(crate) fn unresolved_failures(feeds: &[BucketFeed]) -> Vec<Problem> {
     subscribers.filter_map(check).collect()
 }
 
-/// Describes a subscriber at the start of a warning. Names are quoted, because deduplication ignores words that begin with a digit.
-fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> String {
-    let activity = match subscriber.kind {
-        SubscriberKind::Notification => "Delivery of notifications",
-        SubscriberKind::Replication => "Replication",
+fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Subject {
+    let (class, activity) = match subscriber.kind {
+        SubscriberKind::Notification => ("notifications", "Delivery of notifications"),
+        SubscriberKind::Replication => ("replication", "Replication"),
     };
-    format!("{activity} from bucket \"{}\" to target \"{}\"", feed.bucket, subscriber.target)
+    let name = format!("{activity} from bucket \"{}\" to target \"{}\"", feed.bucket, subscriber.target);
+    Subject::new("bucket", &feed.bucket_id.to_string(), "").join(Subject::new(
+        class,
+        &subscriber.target,
+        name,
+    ))
 }
 
 fn duration(secs: u64) -> String {
@@ -53,8 +57,7 @@ fn lost_events(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem
             "Both buckets are compared in full when the target is reachable, so no object is left out."
         }
     };
-    let what = || format!("{} has lost events at the limits of the feed.", subject(feed, subscriber));
-    subscriber.lost_events.then(|| problem(MANUAL, what(), advice))
+    subscriber.lost_events.then(|| Problem::new(Kind::EventsLost, subject(feed, subscriber), advice))
 }
 
 fn failing(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
@@ -63,7 +66,6 @@ fn failing(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
 }
 
 fn failure(feed: &BucketFeed, subscriber: &FeedSubscriber, secs: u64) -> Problem {
-    let what = format!("{} has been failing for {}.", subject(feed, subscriber), duration(secs));
     let cause = subscriber.last_error.as_ref().map(|error| format!(" Last error: {error}"));
     let (target, bucket) = (&subscriber.target, &feed.bucket);
     let skip = match subscriber.kind {
@@ -72,11 +74,8 @@ fn failure(feed: &BucketFeed, subscriber: &FeedSubscriber, secs: u64) -> Problem
         ),
         SubscriberKind::Replication => String::new(),
     };
-    problem(
-        MANUAL,
-        what,
-        format!("Check it with `hayloft target test {target}`.{skip}{}", cause.unwrap_or_default()),
-    )
+    let advice = format!("Check it with `hayloft target test {target}`.{skip}{}", cause.unwrap_or_default());
+    Problem::new(Kind::DeliveryFailing, subject(feed, subscriber), advice).measure(secs, Unit::Seconds)
 }
 
 fn failed_objects(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
@@ -85,33 +84,25 @@ fn failed_objects(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Prob
         .as_ref()
         .map(|replication| replication.failed_objects)
         .filter(|count| *count > 0)?;
-    let what = format!("{} cannot send {count} of the objects.", subject(feed, subscriber));
-    Some(problem(
-        MANUAL,
-        what,
-        format!(
-            "They are retried. `hayloft bucket feed {0}` names them, with the reasons. If the replica's copies are newer because this cluster has lost data, see `hayloft bucket repair {0} --missing`.",
-            feed.bucket
-        ),
-    ))
+    let advice = format!(
+        "They are retried. `hayloft bucket feed {0}` names them, with the reasons. If the replica's copies are newer because this cluster has lost data, see `hayloft bucket repair {0} --missing`.",
+        feed.bucket
+    );
+    Some(Problem::new(Kind::ObjectsNotSent, subject(feed, subscriber), advice).measure(count, Unit::Count))
 }
 
 fn rejected_events(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     subscriber.rejected_secs.filter(|secs| *secs < DAY_SECS)?;
-    let what = format!(
-        "{} has dropped {} events that the webhook rejected.",
-        subject(feed, subscriber),
-        subscriber.rejected_events
-    );
-    Some(problem(MANUAL, what, "The gateways' logs name them. This warning ends a day after the last one."))
+    let advice = "The gateways' logs name them. This warning ends a day after the last one.";
+    let problem = Problem::new(Kind::EventsRejected, subject(feed, subscriber), advice);
+    Some(problem.measure(subscriber.rejected_events, Unit::Count))
 }
 
 fn deferred_expirations(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let count = Some(subscriber.replication.as_ref()?.deferred_expirations).filter(|count| *count > 0)?;
-    let what = format!("{} delays the expiry of {count} objects or versions.", subject(feed, subscriber));
     let advice =
         format!("They use space until the replica has them. See `hayloft bucket feed {}`.", feed.bucket);
-    Some(problem("replication.md#lifecycle-rules", what, advice))
+    Some(Problem::new(Kind::ExpiryDelayed, subject(feed, subscriber), advice).measure(count, Unit::Count))
 }
 
 fn excessive_lag(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
@@ -127,7 +118,7 @@ fn excessive_lag(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Probl
             duration(age),
             duration(feed.keep_secs),
         );
-        problem(MANUAL, format!("{} is far behind.", subject(feed, subscriber)), advice)
+        Problem::new(Kind::DeliveryBehind, subject(feed, subscriber), advice).measure_of(backlog, feed.max_events, Unit::Count)
     })
 }
 
@@ -142,7 +133,7 @@ mod tests {
         let feed = json!({"bucketId": "cd".repeat(16), "bucket": "photos", "keepSecs": 1000, "maxEvents": 100, "subscribers": [subscriber]});
         feed_problems(&[serde_json::from_value(feed).unwrap()])
             .into_iter()
-            .map(|problem| problem.what)
+            .map(|problem| problem.what())
             .collect()
     }
 

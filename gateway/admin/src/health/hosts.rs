@@ -2,18 +2,17 @@
 
 use super::acceptance::Warning;
 use super::facts::Facts;
+use super::kind::Kind;
 use super::next_steps::change_commands;
-use super::problems::problem;
+use super::problem::Problem;
 use hayloft_common::id::NodeId;
-
-const MANUAL_SECTION: &str = "hosting.md#leave-the-cluster";
 
 /// Returns a warning for each node that is leaving. Stale reports count too, because the host may already have switched the node off.
 pub(super) fn leave_requests(facts: &Facts) -> Vec<Warning> {
     let requests = facts.nodes.iter().filter(|(_, node)| !node.removed).filter_map(|(id, node)| {
         let hosting = node.report.as_ref()?.hosting.filter(|hosting| hosting.is_leaving)?;
-        let what = format!("The host of {} wants to leave the cluster.", facts.name(*id));
-        let request = problem(MANUAL_SECTION, what, advice(facts, *id, hosting.is_drained));
+        let request =
+            Problem::new(Kind::HostLeaving, facts.subject(*id), advice(facts, *id, hosting.is_drained));
         let is_granted = !facts.layout.newest().roles.contains_key(id);
         Some(if is_granted {
             Warning::notice(request)

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const STAMP: Stamp = Stamp { micros: 1, writer: 1 };
 
 /// Names the nodes, and connects them as if only those in `open` accepted connections. The gateway is on node 0's machine.
-fn with_open_ports(mut facts: Facts, open: &[usize]) -> Facts {
+pub(super) fn with_open_ports(mut facts: Facts, open: &[usize]) -> Facts {
     let count = facts.nodes.len();
     for from in 0..count {
         let via = |to| (!open.contains(&to)).then(|| id(if open.contains(&from) { from } else { open[0] }));
@@ -78,7 +78,7 @@ fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
     assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
 }
 
-fn punch(facts: &mut Facts, a: usize, b: usize) {
+pub(super) fn punch(facts: &mut Facts, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
         report(facts, from).peers.iter_mut().for_each(|link| link.is_punched |= link.id == id(to));
     }
@@ -89,10 +89,14 @@ fn a_punched_connection_frees_the_uplink_but_still_depends_on_its_bridge() {
     let mut facts = with_open_ports(cluster(&[0, 1, 2], 3), &[0]);
     facts.gateway_machines = (0..2).map(|n| (format!("m{n}"), format!("z{n}"))).collect();
     let warnings = assess(&facts).warnings;
-    assert!(warnings[1].starts_with("Uploads from zone z0 get half of its uplink"), "{warnings:?}");
+    assert!(
+        warnings.len() == 1 && warnings[0].contains("Uploads from zone z0 get half of its uplink"),
+        "{warnings:?}"
+    );
     punch(&mut facts, 1, 2);
     let health = assess(&facts);
-    assert_eq!(health.warnings, warnings[..1]);
+    assert!(health.warnings.len() == 1 && !health.warnings[0].contains("uplink"), "{health:?}");
+    assert!(health.warnings[0].contains("only bridge"), "{health:?}");
     assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
 }
 
@@ -101,7 +105,7 @@ fn the_warning_about_a_halved_uplink_names_its_cause() {
     let mut facts = with_open_ports(cluster(&[0, 1, 2], 3), &[0]);
     facts.gateway_machines = [("m0".to_owned(), "z0".to_owned())].into();
     let expect = |facts: &Facts, parts: &[&str]| {
-        let warning = routes::halved_uplinks(facts).concat();
+        let warning = routes::halved_uplinks(facts)["z0"].text();
         assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
     };
     expect(&facts, &["a router prevents it", "-p 3901:3901"]);

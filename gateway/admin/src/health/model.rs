@@ -7,6 +7,7 @@
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
 use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
+use super::problem::Problem;
 use super::problems::problems;
 use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
@@ -43,6 +44,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
+    let problems: Vec<_> = problems.into_iter().map(Problem::into_detail).collect();
     let status = status(facts, &stats, !problems.is_empty());
     let members = facts.layout.storage_nodes();
     let up: Vec<NodeId> = members.iter().copied().filter(|id| facts.is_connected(*id)).collect();
@@ -91,8 +93,9 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         partitions_all_ok: stats.with_every_copy,
         summary: summary(facts, &stats, redundancy, shares.as_ref(), witness.as_ref()),
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
-        manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
-        problems: problems.into_iter().map(|problem| problem.what).collect(),
+        manual: problems.iter().map(|problem| problem.manual.clone()).collect(),
+        problems: problems.iter().map(|problem| problem.what.clone()).collect(),
+        problem_details: problems,
         needs_attention: status != HealthStatus::Healthy
             || warnings
                 .iter()

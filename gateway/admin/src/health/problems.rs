@@ -1,22 +1,19 @@
 //! The cluster's health problems, most severe first, each with advice for the operator.
-//!
-//! The event log deduplicates problems across gateways by their `what` text, ignoring numbers. So any other detail that varies between
-//! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{
     Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_unmounted, is_writable,
     stuck_blocks,
 };
+use super::kind::Kind;
 use super::next_steps::has_live_majority;
-pub(crate) use super::problem::Problem;
+use super::problem::{Problem, Subject};
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
-use hayloft_common::config::size::human_duration;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
 use hayloft_common::text::shell_word;
 use hayloft_gateway_http::tls::Renewal;
-use hayloft_proto::admin::NodeState;
+use hayloft_proto::admin::{NodeState, Unit};
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,26 +23,6 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
 /// A certificate that expires this soon should have been renewed.
 const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
-const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
-pub(super) const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
-const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
-const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
-const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
-const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
-const AFTER_CRASH: &str = "disaster-recovery.md#a-node-waits-after-a-crash";
-const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
-const LOST_BRIDGE: &str = "disaster-recovery.md#recover-from-the-loss-of-the-only-open-port";
-const DISK_RETIRED: &str = "disaster-recovery.md#retire-a-disk-before-it-fails";
-const CLONED_NODE: &str = "troubleshooting.md#two-copies-of-a-node-are-running";
-const NODE_STATES: &str = "monitoring.md#read-the-status";
-const CLOCKS: &str = "networking.md#clocks";
-const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
-const ACME: &str = "tls.md#troubleshoot-acme";
-
-pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
-    Problem { what, advice: advice.into(), manual }
-}
-
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
     let members = || states.iter().filter(|(id, _)| facts.affects_health(**id));
     let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
@@ -53,28 +30,22 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let reports = || facts.reports_by_node();
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
     all.extend(cloned.into_iter().map(|id| {
-        problem(
-            CLONED_NODE,
-            format!("Two copies of storage node {} are running.", facts.name(*id)),
-            "Only one of them serves at a time. Stop the copy for good, then restart the original.",
-        )
+        let advice = "Only one of them serves at a time. Stop the copy for good, then restart the original.";
+        Problem::new(Kind::NodeCloned, facts.subject(*id), advice)
     }));
     all.extend(reports().filter_map(|(id, report)| resync_problem(facts, id, report)));
     all.extend(facts.failed_verifications().map(|(id, count)| {
-        problem(
-            UNREADABLE_OBJECT,
-            format!("The last verification on {} found problems.", facts.name(id)),
-            format!(
-                "Problems: {count}. {}Run `hayloft verify` and follow its advice. This ends when it passes.",
-                facts.repair_advice()
-            ),
-        )
+        let advice = format!(
+            "Problems: {count}. {}Run `hayloft verify` and follow its advice. This ends when it passes.",
+            facts.repair_advice()
+        );
+        Problem::new(Kind::VerificationFailed, facts.subject(id), advice).measure(count, Unit::Count)
     }));
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
-        all.extend(disk_failures(&facts.name(id), report));
+        all.extend(disk_failures(&facts.subject(id), report));
     }
     for (id, node) in &facts.nodes {
-        all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
+        all.extend(clock_skew_problem(facts.subject(*id), node.clock_ahead_ms, facts.is_time_disputed));
     }
     all.extend(match &facts.certificate_renewal {
         Renewal::Manual => facts.certificate_secs_left.and_then(certificate_problem),
@@ -102,11 +73,8 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
     } else {
         "`hayloft block errors` lists them, `hayloft block info` names their objects, and `hayloft block purge` gives them up."
     };
-    Some(problem(
-        UNREADABLE_OBJECT,
-        "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
-        format!("Blocks: at least {count}. {first_step}{repair}{last_step}"),
-    ))
+    let advice = format!("Blocks: at least {count}. {first_step}{repair}{last_step}");
+    Some(Problem::new(Kind::BlocksLost, Subject::cluster(), advice).measure(count, Unit::Count))
 }
 
 /// Whether the node is one disk of a machine that has a connected node.
@@ -119,8 +87,13 @@ fn is_disk_of_running_machine(facts: &Facts, id: NodeId) -> bool {
     })
 }
 
-fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
-    if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
+fn advice_while_down(facts: &Facts, id: NodeId) -> String {
+    let name = facts.cli_name(id);
+    let advice = if facts
+        .nodes
+        .keys()
+        .any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id))
+    {
         "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
          reconnect those nodes before you remove it."
     } else if facts.is_site_isolated() {
@@ -140,75 +113,70 @@ fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
          that are down are destroyed, `hayloft recover --last-survivor` shows what would be lost: see \"Recover from the loss \
          of quorum\" in the manual."
     } else if facts.is_machine(id) {
-        "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
-         returns. If it is gone for good, run `hayloft invite NAME --replace`, or `hayloft remove NAME --yes` to do without it."
+        &format!(
+            "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
+             returns. If it is gone for good, run `hayloft invite {name} --replace`, or `hayloft remove {name} --yes` to do without it."
+        )
     } else {
-        "Check that the machine and its network are up; the node catches up by itself when it returns. If it is \
-         gone for good, run `hayloft node replace`."
-    }
+        &format!(
+            "Check that the machine and its network are up; the node catches up by itself when it returns. If it is gone for good, \
+             start a new node, and run `hayloft node replace {name}` with the new node's ID."
+        )
+    };
+    advice.to_owned()
 }
 
 /// The node's connectivity problem, if it has one.
 pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<Problem> {
-    let (name, links) = (facts.name(id), facts.failed_links_to(id));
-    let node = facts.nodes.get(&id)?;
+    let (node, links) = (facts.nodes.get(&id)?, facts.failed_links_to(id));
+    let problem = |kind, advice: &str| Problem::new(kind, facts.subject(id), advice);
     if node.removed {
-        let what = format!("Machine {name} was removed, but still has a role in the layout.");
-        return Some(problem(
-            REMOVE_MACHINE,
-            what,
-            "Finish the layout change: follow the next steps at the end of `hayloft status`.",
-        ));
+        let advice = "Finish the layout change: follow the next steps at the end of `hayloft status`.";
+        return Some(problem(Kind::RemovedNodeInLayout, advice));
     }
     if let Some(side) = node.split {
-        return Some(split_problem(facts, &name, side));
+        return Some(split_problem(facts, facts.subject(id), side));
     }
     if let Some(problem) = lost_bridge_problem(facts, id) {
         return Some(problem);
     }
     let address = node.address.as_deref().unwrap_or("no address");
     let is_one_way = facts.links_to(id).any(|(_, link)| link.inbound_only && !link.connected);
-    let (what, advice) = match state {
+    let mut found = match state {
         NodeState::Down => {
-            let kind = if facts.layout.live().any(|layout| layout.is_witness(id)) {
-                "Witness"
-            } else {
-                "Storage node"
-            };
-            (format!("{kind} {name} is down."), advice_while_down(facts, id))
+            let is_witness = facts.layout.live().any(|layout| layout.is_witness(id));
+            problem(if is_witness { Kind::WitnessDown } else { Kind::NodeDown }, &advice_while_down(facts, id))
         }
-        NodeState::Unreachable if node.address.is_none() => (
-            format!(
-                "Storage node {name} is up, but it has no open port, and no bridge connects it to every member."
-            ),
+        NodeState::Unreachable if node.address.is_none() => problem(
+            Kind::NodeWithoutRoute,
             "If this lasts, check that it and the others can all reach one machine that has an open port and does not set \
              rpc_bridge = false.",
         ),
-        NodeState::Unreachable if is_one_way => (
-            format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
+        NodeState::Unreachable if is_one_way => problem(
+            Kind::NodeOneWay,
             "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, it needs a bridge that every member can reach.",
-        ),
+        )
+        .detail(address),
         NodeState::Unreachable => {
             let callers = links.iter().map(|link| link.from.map_or("a gateway".into(), |id| facts.name(id)));
             let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
-            (
-                format!("Storage node {name} is up, but {callers} cannot reach it at {address}."),
+            problem(
+                Kind::NodeUnreachable,
                 "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr. If its port is closed, \
                  it needs a bridge: a node with an open port that does not set rpc_bridge = false.",
             )
+            .detail(format!("{callers} cannot reach it at {address}"))
         }
-        NodeState::Unresponsive => (
-            format!("Storage node {name} is connected, but has not reported its state."),
-            "If this lasts, check its load, its disks and its log.",
-        ),
+        NodeState::Unresponsive => {
+            problem(Kind::NodeUnresponsive, "If this lasts, check its load, its disks and its log.")
+        }
         NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
     };
-    let cause = links.first().map(|link| {
+    found.advice.extend(links.first().map(|link| {
         let period = if link.error.ends_with(['.', '?']) { "" } else { "." };
         format!(" Last dial error ({address}): {}{period}", link.error)
-    });
-    let manual = if state == NodeState::Unreachable { NODE_UNREACHABLE } else { NODE_DOWN };
-    Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
+    }));
+    Some(found)
 }
 
 /// The problem of a node that is cut off because its bridges are down. The dial error is omitted, because the node's private address is not
@@ -216,20 +184,22 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
 fn lost_bridge_problem(facts: &Facts, id: NodeId) -> Option<Problem> {
     let bridges = facts.names(&lost_bridges(facts, id));
     (!bridges.is_empty()).then(|| {
-        problem(
-            LOST_BRIDGE,
-            format!("Storage node {} has no public address, and every bridge to it is down: {bridges}.", facts.name(id)),
+        Problem::new(
+            Kind::BridgesLost,
+            facts.subject(id),
             "It may be intact: do not remove it, and do not force a new cluster. Check this site's internet connection, then bring \
              a bridge back. If they are lost for good, open a port at another site, and run `hayloft add-peer HOST` with that \
              address on this node's machine.",
         )
+        .detail(bridges)
     })
 }
 
-fn split_problem(facts: &Facts, name: &str, side: Split) -> Problem {
-    let (what, advice) = match side {
-        Split::Forced => (
-            format!("Storage node {name} was forced into a cluster of its own."),
+fn split_problem(facts: &Facts, node: Subject, side: Split) -> Problem {
+    match side {
+        Split::Forced => Problem::new(
+            Kind::NodeForced,
+            node,
             if has_live_majority(facts) {
                 "The other nodes refuse its layout and keep their data. Copy out anything that was written there since. Then stop its \
              daemons, move its metadata database away, and start them."
@@ -238,21 +208,18 @@ fn split_problem(facts: &Facts, name: &str, side: Split) -> Problem {
                  nodes but the forced one, and restart the gateways."
             },
         ),
-        Split::Abandoned if facts.is_force_undone() => (
-            format!(
-                "This gateway follows a forced layout that was undone, so it cannot use storage node {name}."
-            ),
+        Split::Abandoned if facts.is_force_undone() => Problem::new(
+            Kind::ForceUndone,
+            Subject::gateway().join(node),
             "Restart this gateway. Change nothing on the node.",
         ),
-        Split::Abandoned => (
-            format!(
-                "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
-            ),
+        Split::Abandoned => Problem::new(
+            Kind::NodeAbandoned,
+            node,
             "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise keep that node's \
              disks and database until you miss nothing: without the database, it erases its blocks. To use them, see \"Fetch blocks from an abandoned node\" in the manual.",
         ),
-    };
-    problem(FORCED_LAYOUT, what, advice)
+    }
 }
 
 fn waits_for_resyncing_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
@@ -263,15 +230,12 @@ fn waits_for_resyncing_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> b
 
 fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     if is_blocked_only_by_staged_rows(report) && facts.is_member(id) {
-        return Some(problem(
-            AFTER_CRASH,
-            format!(
-                "Storage node {} cannot complete uploads that a crash interrupted, and withholds their keys.",
-                facts.name(id)
-            ),
+        let advice = format!(
             "It needs another node with free space: start the nodes that are down, free space, or overwrite or delete the keys that its \
-             log names. If the other nodes are lost for good, run `hayloft meta trust`.",
-        ));
+             log names. If the other nodes are lost for good, run `hayloft meta trust {}`.",
+            facts.cli_name(id)
+        );
+        return Some(Problem::new(Kind::UploadsInterrupted, facts.subject(id), advice));
     }
     let remaining = match (report.not_serving.len(), report.status.to_fetch) {
         _ if !facts.is_member(id) => return None,
@@ -293,29 +257,25 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
         }
         (partitions, _) if waits_for_resyncing_peer(facts, id, report) => format!(
             "Partitions that it does not serve yet: {partitions}. Other replicas do not serve them either. Mount any disk that is \
-             missing. If the nodes keep waiting for each other, `hayloft meta trust NODE` shows what ending the wait would lose."
+             missing. If the nodes keep waiting for each other, `hayloft meta trust {}` shows what ending the wait would lose.",
+            facts.cli_name(id)
         ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
-    let activity = if (is_catching_up(report) || facts.is_lagging(report)) && report.synced > 0 {
-        "catching up"
-    } else {
-        "being refilled"
-    };
-    Some(problem(
-        NODE_STATES,
-        format!("Storage node {} is {activity} and does not count as a copy yet.", facts.name(id)),
-        format!("Do not stop another node until this is over. {remaining}"),
-    ))
+    let is_catching_up = (is_catching_up(report) || facts.is_lagging(report)) && report.synced > 0;
+    let kind = if is_catching_up { Kind::NodeCatchingUp } else { Kind::NodeRefilling };
+    let advice = format!("Do not stop another node until this is over. {remaining}");
+    let blocks = report.status.to_fetch.map_or(0, |remaining| remaining.blocks);
+    Some(Problem::new(kind, facts.subject(id), advice).measure(blocks, Unit::Count))
 }
 
-fn disk_failures(name: &str, report: &NodeReport) -> Vec<Problem> {
+fn disk_failures(node: &Subject, report: &NodeReport) -> Vec<Problem> {
     let failed = report.status.disks.iter().filter(|disk| !disk.healthy && !is_full(disk));
-    let mut found: Vec<_> = failed.map(|disk| unwritable_disk(&disk.path, name, &disk.health)).collect();
+    let mut found: Vec<_> = failed.map(|disk| unwritable_disk(&disk.path, node, &disk.health)).collect();
     if !report.metadata_writable && !matches!(report.status.metadata, (0, 1..)) {
-        found.push(problem(
-            METADATA_FAILED,
-            format!("The metadata disk on {name} takes no writes."),
+        found.push(Problem::new(
+            Kind::MetadataUnwritable,
+            node.clone(),
             "See the node's log, check the disk, then restart the node.",
         ));
     }
@@ -323,72 +283,66 @@ fn disk_failures(name: &str, report: &NodeReport) -> Vec<Problem> {
 }
 
 /// Builds the problem for a disk that takes no writes. Parses `health`, which nodes report as text in the form `STATE: CAUSE`.
-fn unwritable_disk(path: &str, node: &str, health: &str) -> Problem {
+fn unwritable_disk(path: &str, node: &Subject, health: &str) -> Problem {
     const REPAIR: &str = "Repair it and restart the node, or mount a new disk there and run `hayloft storage accept-disk PATH` on that machine. \
          Lost blocks are fetched from the other copies.";
-    let subject = format!("Disk {path} on {node}");
     let (state, cause) = health.split_once(": ").unwrap_or((health, health));
     if cause == "configured" {
         let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
-        return problem(DISK_RETIRED, format!("{subject} is configured as read-only."), advice);
+        return Problem::new(Kind::DiskRetiring, node.disk(path), advice);
     }
-    let (what, advice) = if is_unmounted(cause) {
+    let (kind, advice) = if is_unmounted(cause) {
         (
-            "is not mounted, or was emptied",
+            Kind::DiskMissing,
             "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
              and run `hayloft storage accept-disk PATH` on that machine.",
         )
     } else if cause.contains("not indexed") {
-        (
-            "appeared after the node had rebuilt its metadata",
-            "Keep it mounted, and restart the node. Its data is intact.",
-        )
+        (Kind::DiskNotIndexed, "Keep it mounted, and restart the node. Its data is intact.")
     } else if state == "hanging" {
-        ("does not respond", "Check its cable and the kernel's log. It returns by itself when it responds.")
+        (Kind::DiskHanging, "Check its cable and the kernel's log. It returns by itself when it responds.")
     } else if state.starts_with("read-only") {
-        ("is read-only", REPAIR)
+        (Kind::DiskReadOnly, REPAIR)
     } else {
-        ("has failed", REPAIR)
+        (Kind::DiskFailed, REPAIR)
     };
     let advice = advice.replace("PATH", &shell_word(path));
     let period = if cause.ends_with(['.', '?']) { "" } else { "." };
-    problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{period}"))
+    Problem::new(kind, node.disk(path), format!("{advice} The node reports: {cause}{period}"))
 }
 
-fn clock_skew_problem(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
+fn clock_skew_problem(node: Subject, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
     let offset = Duration::from_millis(ahead_ms.unsigned_abs());
+    let (kind, advice) = if is_disputed {
+        let advice = "Check the date on every node, and run a time service. Until then, buckets with lifecycle rules or a default retention refuse writes.";
+        (Kind::ClocksDisputed, advice)
+    } else {
+        (Kind::ClockWrong, "Run a time service on it, such as systemd-timesyncd or chrony.")
+    };
     let side = if ahead_ms > 0 { "ahead" } else { "behind" };
-    (offset > MAX_CLOCK_OFFSET).then(|| {
-        if is_disputed {
-            let what = format!("The nodes' clocks have no majority: compared with the others, that of {name} is {} {side}.", human_duration(offset));
-            let advice = "Check the date on every node, and run a time service. Until then, buckets with lifecycle rules or a default retention refuse writes.";
-            return problem(CLOCKS, what, advice);
-        }
-        let what = format!("Storage node {name}: its clock is {} {side}.", human_duration(offset));
-        problem(CLOCKS, what, "Run a time service on it, such as systemd-timesyncd or chrony.")
-    })
+    (offset > MAX_CLOCK_OFFSET)
+        .then(|| Problem::new(kind, node, advice).measure(offset.as_secs(), Unit::Seconds).detail(side))
 }
 
 fn certificate_problem(secs_left: i64) -> Option<Problem> {
-    let what = match u64::try_from(secs_left).map(Duration::from_secs) {
-        Err(_) => "The certificate of this gateway has expired.".to_owned(),
-        Ok(remaining) if remaining < CERTIFICATE_EXPIRY_WARNING => {
-            format!("The certificate of this gateway expires in {}.", human_duration(remaining))
-        }
-        Ok(_) => return None,
-    };
-    Some(problem(CERTIFICATES, what, "Renew it. The gateway reloads the files by itself."))
+    let problem =
+        |kind| Problem::new(kind, Subject::gateway(), "Renew it. The gateway reloads the files by itself.");
+    match u64::try_from(secs_left) {
+        Err(_) => Some(problem(Kind::CertificateExpired)),
+        Ok(secs) => (secs < CERTIFICATE_EXPIRY_WARNING.as_secs())
+            .then(|| problem(Kind::CertificateExpiring).measure(secs, Unit::Seconds)),
+    }
 }
 
 /// The problem with an ACME certificate, if any. An upcoming expiry alone is not reported, because the certificate may be short-lived.
 fn acme_problem(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
-    let what = match secs_left {
-        None => "This gateway has no certificate yet, so TLS connections to it fail.",
-        Some(..0) => "The certificate of this gateway has expired.",
-        Some(_) if failure.is_some() => "The certificate of this gateway could not be renewed.",
+    let kind = match secs_left {
+        None => Kind::AcmeCertificateMissing,
+        Some(..0) => Kind::AcmeCertificateExpired,
+        Some(_) if failure.is_some() => Kind::AcmeRenewalFailed,
         Some(_) => return None,
     };
-    Some(problem(ACME, what.to_owned(), failure.unwrap_or("The gateway is ordering one by ACME.")))
+    Some(Problem::new(kind, Subject::gateway(), failure.unwrap_or("The gateway is ordering one by ACME.")))
 }
 
 #[cfg(test)]
@@ -414,8 +368,8 @@ mod tests {
             ("read-only: configured".into(), "is configured as read-only", false),
             ("hanging: I/O requests are not completing".into(), "does not respond", false),
         ] {
-            let found = unwritable_disk("/mnt/a b", "nas", &health);
-            assert_eq!(found.what, format!("Disk /mnt/a b on nas {what}."));
+            let found = unwritable_disk("/mnt/a b", &Subject::node(NodeId([1; 32]), "nas"), &health);
+            assert_eq!(found.what(), format!("Disk /mnt/a b on nas {what}."));
             assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
             assert!(what != "has failed" || found.advice.contains("storage accept-disk '/mnt/a b'"));
         }

@@ -3,11 +3,12 @@
 
 use super::acceptance::Warning;
 use super::facts::Facts;
-use super::problems::{Problem, problem};
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{RecoverySummary, WarningLevel};
+use hayloft_proto::admin::{RecoverySummary, Unit, WarningLevel};
 use hayloft_proto::message::evidence::{MassDeletion, Restore};
 use hayloft_proto::message::membership::NodeReport;
 use std::time::Duration;
@@ -15,28 +16,27 @@ use std::time::Duration;
 /// The mirror lag that causes a warning. The lag is normally under a minute.
 const MAX_MIRROR_LAG: Duration = Duration::from_mins(5);
 
-const MIRROR: &str = "recovery-points.md#the-metadata-mirror";
-const DAMAGED: &str = "recovery-points.md#damaged-points";
-const ROLLBACK: &str = "disaster-recovery.md#roll-back-a-virtual-machine";
-const RANSOMWARE: &str = "recovery-points.md#recover-from-ransomware";
-
 pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::from_iter(mass_deletion(facts));
     for (id, report) in facts.reports_by_node() {
-        let name = facts.name(id);
+        let node = facts.subject(id);
         if let Some(evidence) = &report.evidence {
-            all.extend(evidence.restore.map(|restore| restored(&name, restore)));
-            all.extend(damaged_points(&name, &evidence.damaged_points));
-            all.extend(evidence.lost_point.map(|point| lost_points(&name, point)));
+            all.extend(evidence.restore.map(|restore| restored(node.clone(), restore)));
+            all.extend(damaged_points(node.clone(), &evidence.damaged_points));
+            all.extend(evidence.lost_point.map(|point| lost_points(node.clone(), point)));
         }
         all.extend(
-            report.recovery.as_ref().and_then(|recovery| stale_mirror(&name, recovery)).map(Warning::fault),
+            report
+                .recovery
+                .as_ref()
+                .and_then(|recovery| stale_mirror(node.clone(), recovery))
+                .map(Warning::fault),
         );
     }
     all
 }
 
-fn restored(name: &str, restore: Restore) -> Warning {
+fn restored(node: Subject, restore: Restore) -> Warning {
     let state = restore
         .state_ms
         .map_or("an earlier state".to_owned(), |ms| format!("its state of {}", write_iso(ms)));
@@ -44,48 +44,44 @@ fn restored(name: &str, restore: Restore) -> Warning {
         "The node continues from {state}, and no other node has a copy. Any later writes are lost, and later deletions undone: repeat \
          them, and run `hayloft verify`."
     );
-    let (level, event) = if restore.is_rollback {
-        (WarningLevel::Attention, "was rolled back")
+    let (level, kind) = if restore.is_rollback {
+        (WarningLevel::Attention, Kind::MetadataRolledBack)
     } else {
-        (WarningLevel::Notice, "was restored")
+        (WarningLevel::Notice, Kind::MetadataRestored)
     };
-    let problem =
-        problem(ROLLBACK, format!("The metadata of {name} {event}, so recent changes may be lost."), advice);
+    let problem = Problem::new(kind, node, advice);
     let mut warning = Warning::incident(problem, [format!("restore {}", restore.id)]);
     warning.level = level;
     warning
 }
 
-fn damaged_points(name: &str, points: &[u64]) -> Option<Warning> {
+fn damaged_points(node: Subject, points: &[u64]) -> Option<Warning> {
     let advice = "Some objects cannot be extracted from them; `hayloft recovery-points` marks them. Check that node's disks.";
-    let problem = problem(DAMAGED, format!("Recovery points on {name} are damaged."), advice);
+    let problem = Problem::new(Kind::PointsDamaged, node, advice).measure(points.len() as u64, Unit::Count);
     (!points.is_empty())
         .then(|| Warning::incident(problem, points.iter().map(|point| format!("point {point}"))))
 }
 
 /// Only a notice, because scripts that replace a disk wait for the strict check.
-fn lost_points(name: &str, point: u64) -> Warning {
+fn lost_points(node: Subject, point: u64) -> Warning {
     let advice = "What was deleted before can no longer be extracted there. Check that node's disks, unless you have replaced them.";
-    let problem = problem(DAMAGED, format!("Recovery points on {name} were lost."), advice);
+    let problem = Problem::new(Kind::PointsLost, node, advice);
     let mut warning = Warning::incident(problem, [format!("lost point {point}")]);
     warning.level = WarningLevel::Notice;
     warning
 }
 
-fn stale_mirror(name: &str, recovery: &RecoverySummary) -> Option<Problem> {
+fn stale_mirror(node: Subject, recovery: &RecoverySummary) -> Option<Problem> {
     let lag = Duration::from_secs(recovery.mirror_lag_secs);
     let cause = match &recovery.mirror_error {
         Some(error) => format!("The node reports: {error}."),
         None if lag > MAX_MIRROR_LAG => format!("It is {} behind.", human_duration(lag)),
         None => return None,
     };
-    Some(problem(
-        MIRROR,
-        format!("The metadata mirror on {name} is not up to date."),
-        format!(
-            "A recovery from its data disks could lack recent changes. Check those disks and the node's log. {cause}"
-        ),
-    ))
+    let advice = format!(
+        "A recovery from its data disks could lack recent changes. Check those disks and the node's log. {cause}"
+    );
+    Some(Problem::new(Kind::MirrorStale, node, advice).measure(lag.as_secs(), Unit::Seconds))
 }
 
 /// Names only the most affected node, because a deletion affects all replicas.
@@ -96,9 +92,9 @@ fn mass_deletion(facts: &Facts) -> Option<Warning> {
     };
     let deletions: Vec<_> = facts.reports_by_node().filter_map(of_node).collect();
     let (largest, id) = deletions.iter().max()?;
-    let problem = problem(
-        RANSOMWARE,
-        "A large part of the data was recently deleted or overwritten.".to_owned(),
+    let problem = Problem::new(
+        Kind::MassDeletion,
+        Subject::cluster(),
         format!(
             "On {}, it is {} of {}. `hayloft encrypt` also causes this. If it is unexpected, restore the data with `hayloft extract` before \
              the recovery points expire: `hayloft recovery-points` shows when.",
@@ -106,7 +102,8 @@ fn mass_deletion(facts: &Facts) -> Option<Warning> {
             human_size(largest.bytes),
             human_size(largest.total_bytes)
         ),
-    );
+    )
+    .measure_of(largest.bytes, largest.total_bytes, Unit::Bytes);
     Some(Warning::incident(
         problem,
         deletions.iter().map(|(deletion, id)| format!("deletion {id} {}", deletion.id)),

@@ -1,6 +1,8 @@
 //! Analyzes the routes through bridges, which relay connections to nodes without an open port, and finds single points of failure.
 
 use super::facts::Facts;
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use super::registrar::AddressScope;
 use hayloft_common::capability::OldMember;
 use hayloft_common::id::NodeId;
@@ -83,8 +85,8 @@ pub(super) fn sole_bridges(facts: &Facts) -> BTreeMap<NodeId, Vec<Pair>> {
     sole
 }
 
-/// A warning for each zone with a gateway whose bridge carries the traffic between two other zones. Its uplink then takes both their copies.
-pub(super) fn halved_uplinks(facts: &Facts) -> Vec<String> {
+/// The problem of each zone with a gateway whose bridge carries the traffic between two other zones. Its uplink then takes both their copies.
+pub(super) fn halved_uplinks(facts: &Facts) -> BTreeMap<&str, Problem> {
     let layout = facts.layout.newest();
     let data_zone =
         |id: NodeId| layout.roles.get(&id).filter(|role| !role.witness).map(|role| role.zone.as_str());
@@ -103,14 +105,11 @@ pub(super) fn halved_uplinks(facts: &Facts) -> Vec<String> {
             closed.entry(zone).or_default().extend([from, to]);
         }
     }
-    let warning = |(zone, nodes): (&str, BTreeSet<NodeId>)| {
-        format!(
-            "Uploads from zone {zone} get half of its uplink, because {} have no direct connection. {}",
-            name_list(nodes.iter().map(|id| facts.name(*id)).collect()),
-            direct_route_advice(facts, &nodes)
-        )
+    let problem = |zone: &str, nodes: &BTreeSet<NodeId>| {
+        Problem::new(Kind::UplinkHalved, Subject::zone(zone), direct_route_advice(facts, nodes))
+            .detail(name_list(nodes.iter().map(|id| facts.name(*id)).collect()))
     };
-    closed.into_iter().map(warning).collect()
+    closed.into_iter().map(|(zone, nodes)| (zone, problem(zone, &nodes))).collect()
 }
 
 /// Why `nodes` reach each other only through a bridge, and how to change that.

@@ -2,11 +2,12 @@
 
 use super::capacity::free_on_disks;
 use super::facts::{Facts, is_full};
-use super::problems::{Problem, problem};
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ZoneRedundancy;
-use hayloft_proto::admin::{NodeState, SpaceForecast};
+use hayloft_proto::admin::{NodeState, SpaceForecast, Unit};
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,42 +16,31 @@ use std::time::Duration;
 const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 const DAY_SECS: u64 = 86_400;
 
-const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
-const HOST_LIMIT: &str = "hosting.md#limit-the-space";
-const FORECAST: &str = "space.md#the-forecast";
-
 pub(super) fn space_problems(facts: &Facts) -> Vec<Problem> {
     let nodes = facts.reports_by_node().filter(|(id, _)| !facts.is_bridge_only(*id));
     nodes.flat_map(|(id, report)| node_problems(facts, id, report)).collect()
 }
 
 fn node_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem> {
-    let (name, mut found) = (facts.name(id), Vec::new());
+    let (node, mut found) = (facts.subject(id), Vec::new());
     let advice = |first: &str| [first, &remedies(facts, id), &other_files(report)].concat();
     if let Some(bytes) = report.space.and_then(|space| space.shortfall_bytes) {
-        let what = format!("The metadata disk on {name} is full, and refuses even deletions.");
         let advice = format!("Move at least {} of other files off it, or enlarge it.", human_size(bytes));
-        return vec![problem(DISK_FULL, what, advice)];
+        return vec![Problem::new(Kind::MetadataExhausted, node, advice).measure(bytes, Unit::Bytes)];
     }
     for disk in &report.status.disks {
-        let condition = if disk.healthy {
-            low_space(disk.available, disk.total)
-        } else {
-            is_full(disk).then(|| "is full".to_owned())
-        };
-        found.extend(condition.map(|condition| {
-            problem(
-                DISK_FULL,
-                format!("Disk {} on {name} {condition}.", disk.path),
-                advice(free_space_advice(facts, id)),
-            )
-        }));
+        if is_full(disk) || disk.healthy && is_low(disk.available, disk.total) {
+            let (kinds, advice) =
+                ([Kind::DiskFull, Kind::DiskNearlyFull], advice(free_space_advice(facts, id)));
+            let available = if disk.healthy { disk.available } else { 0 };
+            found.push(low_space(kinds, node.disk(&disk.path), advice, available, disk.total));
+        }
     }
     let (available, total) = report.status.metadata;
     let is_reported = !found.is_empty() && report.status.disks.iter().all(|disk| disk.total == total);
-    if let Some(condition) = low_space(available, total).filter(|_| !is_reported) {
+    if is_low(available, total) && !is_reported {
         let advice = advice("It also holds small objects and K2V items. Delete data, or enlarge it.");
-        found.push(problem(DISK_FULL, format!("The metadata disk on {name} {condition}."), advice));
+        found.push(low_space([Kind::MetadataFull, Kind::MetadataNearlyFull], node, advice, available, total));
     }
     found.extend(host_limit_problem(facts, id, report));
     found
@@ -59,11 +49,10 @@ fn node_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem>
 fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     let hosting = report.hosting?;
     let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
-    let condition = if hosting.used_bytes < limit {
-        low_space(limit - hosting.used_bytes, limit)?
-    } else {
-        "is full".to_owned()
-    };
+    let available = limit.saturating_sub(hosting.used_bytes);
+    if available > 0 && !is_low(available, limit) {
+        return None;
+    }
     let advice = format!(
         "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
          replace the node with a larger one.{}",
@@ -71,20 +60,32 @@ fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<
         human_size(limit),
         remedies(facts, id)
     );
-    Some(problem(
-        HOST_LIMIT,
-        format!("The space that the host of {} offers {condition}.", facts.name(id)),
+    Some(low_space(
+        [Kind::HostLimitReached, Kind::HostLimitNear],
+        facts.subject(id),
         advice,
+        available,
+        limit,
     ))
 }
 
-/// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
-fn low_space(available: u64, total: u64) -> Option<String> {
-    match available {
-        _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
-        0 => Some("is full".to_owned()),
-        remaining => Some(format!("is nearly full: {} of {} left", human_size(remaining), human_size(total))),
-    }
+/// Whether a disk is full or nearly full. A total of 0 is an unknown size.
+fn is_low(available: u64, total: u64) -> bool {
+    available < (total / NEARLY_FULL.0).min(NEARLY_FULL.1)
+}
+
+fn low_space(
+    [full, nearly_full]: [Kind; 2],
+    subject: Subject,
+    advice: String,
+    available: u64,
+    total: u64,
+) -> Problem {
+    Problem::new(if available == 0 { full } else { nearly_full }, subject, advice).measure_of(
+        available,
+        total,
+        Unit::Bytes,
+    )
 }
 
 /// Advice for a full disk. Suggests lowering the node's capacity only if the other nodes can hold every copy, in enough zones.
@@ -177,8 +178,10 @@ pub(super) fn forecasts(facts: &Facts) -> Vec<Problem> {
         } else {
             free_space_advice(facts, id)
         };
-        let what = format!("Storage node {} will be full in about {}.", facts.name(id), time(full_in_secs));
-        Some(problem(FORECAST, what, growth.into_iter().chain(churn).collect::<String>() + remedy))
+        let advice = growth.into_iter().chain(churn).collect::<String>() + remedy;
+        Some(
+            Problem::new(Kind::NodeFillingUp, facts.subject(id), advice).measure(full_in_secs, Unit::Seconds),
+        )
     };
     facts.nodes.keys().copied().filter_map(warning).collect()
 }
@@ -193,11 +196,15 @@ mod tests {
     #[test]
     fn low_space_uses_relative_and_absolute_thresholds() {
         let gib = 1 << 30;
-        assert_eq!(low_space(0, 0), None, "not known");
-        assert_eq!(low_space(0, gib), Some("is full".to_owned()));
-        assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
-        assert_eq!(low_space(gib / 10, gib), None);
-        assert_eq!(low_space(20 * gib, 20_000 * gib), None);
+        assert!(!is_low(0, 0), "not known");
+        assert!(!is_low(gib / 10, gib) && !is_low(20 * gib, 20_000 * gib));
+        for (available, condition) in [(0, "is full."), (gib / 30, "is nearly full: 35.8 MB of 1.1 GB left.")]
+        {
+            let mut facts = cluster(&[0], 1);
+            let disk = &mut report(&mut facts, 0).status.disks[0];
+            (disk.available, disk.total) = (available, gib);
+            assert_eq!(assess(&facts).problems, [format!("Disk /data on n0 (00000000) {condition}")]);
+        }
     }
 
     #[test]

@@ -3,14 +3,14 @@
 //! A witness is a small node at a third site. It stores metadata, and buffers new blocks in its *spool* while a storage zone is down.
 
 use super::facts::{Facts, zones_of};
-use super::problems::{Problem, problem};
+use super::kind::Kind;
+use super::problem::{Problem, Subject};
 use super::shares::node_shares;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{NextStep, NodeState, SpoolState, WitnessStatus};
+use hayloft_proto::admin::{NextStep, NodeState, SpoolState, Unit, WitnessStatus};
 use std::time::Duration;
 
-const SPOOL_FULL: &str = "troubleshooting.md#a-witness-spool-is-full";
 /// The bounds of the free space below which a spool counts as full, because the next block may not fit. The margin is 1% of the spool, but
 /// at least one default-sized block with its header, and at most the largest block.
 const FULL_MARGIN: (u64, u64) = ((1 << 20) + 4096, 16 << 20);
@@ -69,15 +69,23 @@ pub(super) fn full_spool(witness: &WitnessStatus) -> Option<Problem> {
     (witness.spool_state == SpoolState::Full).then(|| {
         let advice =
             format!("While a zone is down, uploads and copies of objects over 16 KiB can fail; reads and deletions continue. {}", advice(witness));
-        problem(SPOOL_FULL, format!("The spool of witness {} is full.", witness.name), advice)
+        spool_problem(Kind::SpoolFull, witness, advice)
     })
 }
 
 /// The warning for a nearly full spool. It is also sent as an alert, so that the operator can act before uploads fail.
 pub(crate) fn nearly_full_spool(witness: &WitnessStatus) -> Option<Problem> {
-    (witness.spool_state == SpoolState::NearlyFull).then(|| {
-        problem(SPOOL_FULL, format!("The spool of witness {} is nearly full.", witness.name), advice(witness))
-    })
+    (witness.spool_state == SpoolState::NearlyFull)
+        .then(|| spool_problem(Kind::SpoolNearlyFull, witness, advice(witness)))
+}
+
+fn spool_problem(kind: Kind, witness: &WitnessStatus, advice: String) -> Problem {
+    let used = witness.spool_used_bytes.unwrap_or(0);
+    Problem::new(kind, Subject::node(witness.id, &witness.name), advice).measure_of(
+        used,
+        witness.spool_limit_bytes,
+        Unit::Bytes,
+    )
 }
 
 fn advice(witness: &WitnessStatus) -> String {
