@@ -107,7 +107,7 @@ def test_a_running_node_catches_up_as_soon_as_it_has_space(homes: Homes) -> None
     paris, lyon, _ = homes
     fill(client(paris), 10, 2 * MB)
     wait_for(lambda: "offers is full" in paris.run("status").stdout)
-    assert not re.search(r"(?m)^lyon .*up to date", paris.run("status").stdout)
+    assert not re.search(r"(?m)^lyon .*up to date", paris.run("status", "--details").stdout)
     on(lyon, "capacity", "100M").check_returncode()
     # Much sooner than the next periodic round of anti-entropy.
     wait_for(lambda: local(lyon)["space"]["usedBytes"] > 20 * MB, 120)

@@ -129,7 +129,7 @@ def test_one_disk_returns_the_day_before_a_hostile_gateway(paris: Machine, new: 
     s3 = photos(paris)
     files = upload_files(s3)
     wait_for(lambda: re.search(r"lyon .*: it is down", paris.run("recovery-points").stderr))
-    wait_for(lambda: re.search(r"lyon +unknown: down", paris.run("status").stdout))
+    wait_for(lambda: re.search(r"lyon +unknown: down", paris.run("status", "--details").stdout))
     restart(lyon)
     wait_for(lambda: metric(lyon, "block_live_bytes") >= metric(nantes, "block_live_bytes"))
     restart(nantes, recovery_point_interval="2s", recovery_point_retention="400s")
