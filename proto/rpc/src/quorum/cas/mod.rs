@@ -54,6 +54,7 @@ use std::time::Duration;
 /// Backoff after a conflict with another writer. The pause is random, below a bound that grows with each conflict.
 const CONTENTION_BACKOFF: BackOff =
     BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
+const MAX_REWRITES: usize = 3;
 /// The timeout of the calls that follow an operation, for which nobody waits.
 const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -563,12 +564,15 @@ pub async fn read_linearizable(
     Ok(operation.row().cloned())
 }
 
-/// Rewrites the current row under a new ballot. This supersedes all lower promises and partial writes, so replicas can discard them.
+/// Rewrites the current row under a new ballot. This supersedes all lower promises and partial writes, so replicas can discard them. It gives
+/// up after a few conflicts, because two replicas that rewrite the same row can refuse each other forever.
 pub async fn rewrite(cluster: &Arc<Cluster>, clock: &HybridClock, read: ReadRow) -> Result<(), CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Anything, None);
     let mut outcome = operation.prepare().await?;
-    while outcome == StepOutcome::Row {
-        outcome = operation.rewrite().await?;
+    for _ in 0..MAX_REWRITES {
+        if outcome == StepOutcome::Row {
+            outcome = operation.rewrite().await?;
+        }
     }
-    Ok(())
+    if outcome == StepOutcome::Row { Err(operation.failed(CasCause::Contended)) } else { Ok(()) }
 }
