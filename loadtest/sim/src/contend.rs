@@ -68,7 +68,14 @@ pub(super) struct CasHistory {
     /// The write number of each `ETag` that was sent.
     etags: Arc<Mutex<BTreeMap<String, u64>>>,
     /// The writes that some response has shown, by key and number, with the kind of request.
-    shown: Arc<Mutex<BTreeMap<(String, u64), &'static str>>>,
+    shown: Arc<Mutex<BTreeMap<(String, u64), Shown>>>,
+}
+
+#[derive(Clone, Copy)]
+enum Shown {
+    ByRead,
+    /// The last listing of versions that had the write began at this time.
+    AsVersion(Duration),
 }
 
 struct Write {
@@ -91,11 +98,19 @@ impl CasHistory {
     /// Records what a read that began at `start` has just returned.
     fn record_read(&self, ctx: &SimContext, key: &str, start: Duration, observed: Observation) {
         if let Observation::Exactly(Some(number)) = observed {
-            self.shown.lock().insert((key.to_owned(), number), "a read");
+            self.shown.lock().insert((key.to_owned(), number), Shown::ByRead);
         }
         if kind_of(key) != Kind::Mixed || ctx.world.knobs.monotonic {
             let (end, ended) = (ctx.world.log.now(), Ended::Failed(observed));
             self.record(key, Call { when: Predicate::Never, new: None, start, end, ended });
+        }
+    }
+
+    fn record_version(&self, key: String, number: u64, start: Duration) {
+        if let Shown::AsVersion(last) =
+            self.shown.lock().entry((key, number)).or_insert(Shown::AsVersion(start))
+        {
+            *last = start.max(*last);
         }
     }
 
@@ -150,10 +165,15 @@ impl CasHistory {
     /// Returns the linearizability violations.
     pub(super) fn violations(&self, world: &World) -> Vec<Violation> {
         let mut violations = Vec::new();
-        for ((key, number), request) in &*self.shown.lock() {
-            let may_have_written =
-                |call: &Call| call.new == Some(*number) && !matches!(call.ended, Ended::Failed(_));
-            if !self.calls.lock().get(key).is_some_and(|calls| calls.iter().any(may_have_written)) {
+        for ((key, number), shown) in &*self.shown.lock() {
+            let calls = self.calls.lock().get(key).cloned().unwrap_or_default();
+            let explains = |call: &Call| match *shown {
+                _ if !matches!(call.ended, Ended::Failed(_)) => true,
+                Shown::ByRead => false,
+                Shown::AsVersion(start) => start <= call.end && races_unconditional_write(call, &calls),
+            };
+            if !calls.iter().filter(|call| call.new == Some(*number)).any(explains) {
+                let request = if matches!(shown, Shown::ByRead) { "a read" } else { "a listing of versions" };
                 let what = Fault::Content(format!("{request} returned write {number}, which was refused"));
                 violations.push(Violation { key: key.clone(), what });
             }
@@ -170,6 +190,13 @@ impl CasHistory {
         }
         violations
     }
+}
+
+/// If so, the version of a conditional write can be listed until that write is refused (`deploy/docs/s3.md`, "Versions of failed writes").
+fn races_unconditional_write(call: &Call, calls: &[Call]) -> bool {
+    let overlaps =
+        |other: &Call| other.start <= call.end && (call.start <= other.end || other.ended == Ended::Unknown);
+    calls.iter().any(|other| other.when == Predicate::Always && overlaps(other))
 }
 
 fn keys() -> Vec<String> {
@@ -257,7 +284,7 @@ async fn observe(ctx: &SimContext, history: &CasHistory, gateway: usize, key: &s
                 {
                     latest = if entry.is_latest { exactly(&entry.version.etag) } else { latest };
                     let number = etags.number_of(&entry.version.etag);
-                    etags.shown.lock().entry((entry.key, number)).or_insert("a listing of versions");
+                    etags.record_version(entry.key, number, start);
                 }
             }
             return Ok(latest);

@@ -96,7 +96,7 @@ struct State {
     admitted: Vec<HostId>,
 }
 
-/// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are shut down permanently.
+/// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted, if it is still there; the others are shut down permanently.
 pub(super) async fn join(
     ctx: &SimContext,
     random: &mut StdRng,
@@ -121,6 +121,8 @@ pub(super) async fn join(
             vec![first, join.join_and_start(&token, rival).await]
         }
     };
+    let joined: Vec<HostId> =
+        plan.hosts().zip(&results).filter(|(_, result)| result.is_ok()).map(|(host, _)| host).collect();
     for (host, result) in plan.hosts().zip(results) {
         match result {
             Ok(()) => ctx.tally("join: admitted"),
@@ -137,7 +139,8 @@ pub(super) async fn join(
     }
     let admitted = join.state.lock().admitted.clone();
     match admitted[..] {
-        [host] if !world.is_gone(host) => Some(host),
+        // The operator may have lost or removed the machine while its rival was still applying.
+        [host] if joined.contains(&host) => Some(host).filter(|host| !world.is_gone(*host)),
         _ => {
             world.fail_run(format!(
                 "one machine of {plan:?} must be admitted permanently, but these were: {admitted:?}"
