@@ -7,11 +7,12 @@ use hayloft_loadtest::sim::{Bug, Options, Redundancy, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `sim/src` find, because random runs seldom do.
-const SCRIPTED: [Bug; 23] = [
+const SCRIPTED: [Bug; 24] = [
     Bug::SkipEpochCheck,
     Bug::OnlyRowsCount,
     Bug::NoScanAfterForce,
     Bug::FollowsForcedLayout,
+    Bug::ChoiceIgnored,
     Bug::NoCollectionRounds,
     Bug::TooFewClockSamples,
     Bug::ReplayWithoutQuorum,

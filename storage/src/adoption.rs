@@ -30,7 +30,7 @@ use std::time::Duration;
 /// of the cluster return at once, because each would otherwise wait for the others to refill it.
 pub const TRUST_FILE: &str = "trust_restored";
 /// A file in the metadata directory that makes the next start force a layout of this node alone. It comes with a [`TRUST_FILE`].
-/// It holds a roster that revokes the lost gateways, which the node adopts only once it has that layout.
+/// It holds a roster that chooses that layout and revokes the lost gateways. The node adopts the roster once it has the layout.
 pub const FORCE_FILE: &str = "force_new_cluster";
 /// If two mirrors were written within this time of each other, neither counts as outdated. This is safe because no tombstone is garbage
 /// collected so soon after the deletion.

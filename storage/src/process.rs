@@ -17,10 +17,12 @@ use anyhow::Context as _;
 use futures::future::{join_all, select_all};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::env::{Env, advise_on_tcp};
+use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::{service, warnings};
 use hayloft_proto_rpc::limits::Limits;
 use hayloft_proto_rpc::message::operate::Repair;
+use hayloft_proto_rpc::roster::Roster;
 use hayloft_proto_rpc::roster::file::{RosterFile, SavedRoster};
 use hayloft_proto_rpc::roster::trust::Trust;
 use hayloft_proto_rpc::transport::secure::tls::TlsSecure;
@@ -123,17 +125,12 @@ async fn start_node(
     let (engine, force_file) = (Arc::new(engine), config.metadata_dir.join(FORCE_FILE));
     if force_file.exists() {
         let store = LayoutStore::open(env.clone(), engine.clone(), owner.node, empty_layout(1))?;
-        let version = store.force_single_node_layout(PlantedBugs::default()).await;
-        let version = version.with_context(|| {
-            format!("cannot continue as the last survivor; to give that up, delete {}", force_file.display())
+        continue_alone(&store, &trust, owner.node, &force_file).await.with_context(|| {
+            format!(
+                "cannot continue as the last survivor; to give that up, delete {}, and run `hayloft layout choose` for a node to keep",
+                force_file.display()
+            )
         })?;
-        trust.learn(&std::fs::read(&force_file)?)?;
-        trust.save().await?;
-        remove(&force_file)?;
-        tracing::warn!(
-            version,
-            "this node continues as the cluster's only one, as `hayloft recover` has requested"
-        );
     }
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
@@ -165,6 +162,35 @@ async fn start_node(
     let running = start(parts).await?;
     env.spawn("lock data disks", adoption::lock_disks(running.background.clone()));
     Ok(running)
+}
+
+/// Forces the layout that `hayloft recover --last-survivor` has requested in `file`, unless the owner has chosen another one since.
+async fn continue_alone(store: &LayoutStore, trust: &Trust, node: NodeId, file: &Path) -> anyhow::Result<()> {
+    let request = std::fs::read(file)?;
+    let requested = Roster::decode(&request)?;
+    let known = trust.roster().context("this node has no roster")?.merged(&request)?;
+    let version = match requested.choices().of_survivor(node) {
+        Some(choice) if known.choices().in_force().all(|other| other != choice) => {
+            tracing::warn!(
+                "this node does not continue alone, because another layout was chosen after that request"
+            );
+            let trust_file = file.with_file_name(TRUST_FILE);
+            if trust_file.exists() {
+                remove(&trust_file)?;
+            }
+            return remove(file);
+        }
+        Some(choice) => store.force_chosen_layout(choice.epoch, PlantedBugs::default()).await?,
+        // A request of release 0.5 has no choice.
+        None => store.force_single_node_layout(PlantedBugs::default()).await?,
+    };
+    trust.learn(&request)?;
+    trust.save().await?;
+    tracing::warn!(
+        version,
+        "this node continues as the cluster's only one, as `hayloft recover` has requested"
+    );
+    remove(file)
 }
 
 /// Restores the node key after the loss of the metadata directory, in a shared-secret cluster. With a roster, `hayloft recover` does that.

@@ -118,6 +118,8 @@ pub enum PlantedBug {
     NeighboursNotReplaced,
     /// A member adopts any layout that `force-new-cluster` created, even if that splits the cluster.
     FollowsForcedLayout,
+    /// Members follow the side of a split that they can reach, instead of the one that the recovery key has chosen.
+    ChoiceIgnored,
     /// Tombstones are collected without advancing the round counter by which replicas detect a rolled-back node.
     NoCollectionRounds,
     /// A member confirms the current time by a majority of only the clocks that it has sampled, instead of a majority of all voters.

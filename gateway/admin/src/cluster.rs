@@ -39,6 +39,11 @@ impl Admin {
             bridge_only: node.bridge_only,
             removed: node.removed,
             staged_role: staged_role(id),
+            layout_epoch: node
+                .report
+                .as_ref()
+                .filter(|_| node.answered && (node.connected || node.split.is_some()))
+                .map(|report| report.status.epoch),
             ..self.node(&layout, id, node.current().map(|report| report.status.clone()))
         };
         Ok(ClusterStatus {
@@ -111,6 +116,7 @@ impl Admin {
             bridge_only: false,
             removed: false,
             staged_role: None,
+            layout_epoch: status.as_ref().map(|status| status.epoch),
             disks: status.iter().flat_map(|status| &status.disks).map(disk_to_api).collect(),
             resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |backlog| backlog.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),

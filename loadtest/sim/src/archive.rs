@@ -50,6 +50,11 @@ impl BucketClient {
         Ok(Self { ctx: ctx.clone(), gateway, bucket: created.await? })
     }
 
+    /// The same bucket through another gateway.
+    pub(super) fn through(&self, gateway: usize) -> Self {
+        Self { gateway, ..self.clone() }
+    }
+
     pub(super) async fn call<
         T: Send + 'static,
         F: Future<Output = Result<T, DomainError>> + Send + 'static,

@@ -175,7 +175,7 @@ impl SimArgs {
             shares: self.shares,
             large: self.large,
             feed: self.feed,
-            members: self.members,
+            members: self.members.or(drawn.members),
             nat: self.nat,
             thin: self.thin,
             encryption: self.encryption,

@@ -252,13 +252,15 @@ impl Options {
             Bug::OnlyRowsCount
                 | Bug::NoScanAfterForce
                 | Bug::FollowsForcedLayout
+                | Bug::ChoiceIgnored
                 | Bug::NoCollectionRounds
                 | Bug::TooFewClockSamples
                 | Bug::ReplicaFollowsLoss
         );
         let redundancy = if has_fragments { Redundancy::Coding } else { Redundancy::Copies };
         let fill = bug == Bug::FullDiskDropsPoints;
-        Self { seed, bug: Some(bug), accidents, fill, redundancy, ..Self::default() }
+        let members = (bug == Bug::ChoiceIgnored).then_some(Members::Roster);
+        Self { seed, bug: Some(bug), accidents, fill, redundancy, members, ..Self::default() }
     }
 
     /// The arguments of `hayloft-loadtest sim` that make this run.

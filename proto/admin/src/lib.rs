@@ -256,6 +256,9 @@ pub struct Node {
     /// *Extension*: the role that is staged for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged_role: Option<NodeRole>,
+    /// *Extension*: the epoch of its layout, which differs widely between the sides of a split cluster; absent if it is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout_epoch: Option<u64>,
 }
 
 impl Node {

@@ -1,8 +1,8 @@
 //! Forces a layout of the surviving nodes after the loss of a majority, and tells beforehand what that loses (`common/docs/data-safety.md`).
 
-use super::{HOLDINGS_KEY, LayoutStore, load, stored_state};
+use super::{HOLDINGS_KEY, INCARNATION_KEY, LayoutStore, load, stored_incarnation, stored_state};
 use crate::meta::format::RESTORED_KEY;
-use crate::meta::{Direction, KeyRange, MetaError, Space, Step, View, range};
+use crate::meta::{Batch, Direction, KeyRange, MetaError, Space, Step, View, range};
 use crate::rounds;
 use hayloft_common::codec;
 use hayloft_common::date::write_iso;
@@ -16,6 +16,9 @@ use hayloft_common::limits::REPLICATION_FACTORS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::{TableId, placement_hash_of_block};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// More than all starts of a node add to its incarnation.
+const SKIPPED_INCARNATIONS: u64 = 1 << 40;
 
 /// What `force-new-cluster` would lose on this node.
 #[derive(Clone, Debug)]
@@ -155,9 +158,30 @@ impl LayoutStore {
         self.force_layout(&[], planted).await
     }
 
+    /// As [`Self::force_single_node_layout`], at the epoch that the owner has chosen. Repeating it changes nothing.
+    pub async fn force_chosen_layout(&self, epoch: u64, planted: PlantedBugs) -> Result<u64, ForceError> {
+        let (stored, _) = self.stored_layout().await;
+        if stored.epoch >= epoch {
+            return Ok(stored.current.version);
+        }
+        // The owner has accepted this node's state. Returning nodes may know a later one, which must not count as a rollback.
+        let incarnation = stored_incarnation(&*self.engine)?.saturating_add(SKIPPED_INCARNATIONS);
+        self.write(Batch::of_put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec())).await?;
+        self.force(&[], Some(epoch), planted).await
+    }
+
     /// As [`Self::force_single_node_layout`], together with other survivors. Each computes the same layout, in which all have every partition,
     /// so anti-entropy then gives each what any of them holds.
     pub async fn force_layout(&self, with: &[NodeId], planted: PlantedBugs) -> Result<u64, ForceError> {
+        self.force(with, None, planted).await
+    }
+
+    async fn force(
+        &self,
+        with: &[NodeId],
+        epoch: Option<u64>,
+        planted: PlantedBugs,
+    ) -> Result<u64, ForceError> {
         let invalid = |e: &dyn std::fmt::Display| ForceError::Layout(e.to_string());
         let (before, _) = self.stored_layout().await;
         let role =
@@ -190,7 +214,8 @@ impl LayoutStore {
         };
         let in_transition = base.introduce(next).map_err(|e| invalid(&e))?;
         let synced = in_transition.synced().map_err(|e| invalid(&e))?;
-        let forced = synced.finish().map_err(|e| invalid(&e))?;
+        let finished = synced.finish().map_err(|e| invalid(&e))?;
+        let forced = ActiveLayout { epoch: epoch.unwrap_or(finished.epoch), ..finished };
         if !planted.has(PlantedBug::NoScanAfterForce) {
             // Request a block scan, so that cluster health reports the blocks that only the lost nodes had.
             rounds::request_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;

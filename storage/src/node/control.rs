@@ -51,6 +51,15 @@ impl Control {
         Ok(())
     }
 
+    /// Fails if the owner has abandoned the layout of `epoch`. This stops the gateways that have not heard of that, or are too old to understand it.
+    pub(crate) fn check_not_abandoned(&self, epoch: u64) -> Result<(), RpcError> {
+        if self.cluster.pool().trust().is_abandoned(epoch) {
+            let text = "this node's layout was abandoned with the recovery key: see `hayloft status`";
+            return Err(RpcError::remote(RemoteCode::NotReady, text));
+        }
+        Ok(())
+    }
+
     /// Fails unless this node serves the partition of `placement`. An assigned partition is not served while it has rows left over from an earlier
     /// layout, or may lack acknowledged writes.
     pub(crate) fn check_placement(&self, placement: &Hash) -> Result<(), RpcError> {

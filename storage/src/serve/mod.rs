@@ -247,6 +247,9 @@ impl Service {
         let Head { epoch, message } = message::decode_request::<M>(&call.head)?;
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
+            if call.peer_role == Role::Gateway {
+                self.node.control.check_not_abandoned(epoch)?;
+            }
         }
         // After the epoch check, so that the sender is authorized under a layout on which both sides agree.
         self.authorize(call.peer, M::SENDERS, M::NAME)?;

@@ -3,6 +3,7 @@
 use super::apply::{apply, default_node_capacity, parse_capacity};
 use super::consent;
 use super::find::{confirm, find_node, get_layout, known_nodes};
+use super::layout_choose::{self, ChooseOptions};
 use super::layout_export::{self, ExportOptions};
 use super::layout_init::{self, InitOptions};
 use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged, show_warnings};
@@ -71,6 +72,8 @@ pub enum LayoutCommand {
         #[arg(long, value_parser = parse_duration, value_name = "TIME")]
         timeout: Option<Duration>,
     },
+    /// Choose which side of a split cluster all gateways use, as to undo `recover --last-survivor`. Needs the recovery key
+    Choose(ChooseOptions),
     /// Continue a layout change without unreachable nodes that will not return
     SkipDeadNodes {
         /// Target version of the change, as printed by `hayloft layout history`
@@ -154,6 +157,7 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
     match command {
         LayoutCommand::Init(options) => layout_init::run(client, options).await,
         LayoutCommand::Export(options) => layout_export::run(client, options).await,
+        LayoutCommand::Choose(options) => layout_choose::run(client, options).await,
         LayoutCommand::Assign(assign) => {
             let (layout, status) = known_nodes(client).await?;
             let update =

@@ -16,6 +16,7 @@ mod find;
 mod import;
 mod key;
 mod layout;
+mod layout_choose;
 mod layout_export;
 mod layout_init;
 mod layout_text;

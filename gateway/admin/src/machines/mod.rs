@@ -300,6 +300,9 @@ impl Admin {
             }
             Statement::Review(_) => Some("start a review".to_owned()),
             Statement::Replace { node, .. } => Some(format!("replace the node of {}", owners(vec![node]))),
+            Statement::Choose(choice) => {
+                Some(format!("choose the layout of {}", owners(choice.nodes.into_iter().collect())))
+            }
             Statement::Admit { .. } | Statement::Confirm { .. } | Statement::Pool { .. } => None,
         };
         new.filter_map(|entry| describe(entry.statement()?)).collect()

@@ -7,13 +7,15 @@
 //! - A deleted object stays deleted.
 //! - If at most one node has lost data and the layout is unchanged, the cluster heals once all nodes run.
 //!
-//! In a run with a replication target, the off-site replica must keep all its objects, whatever the operator has confirmed.
+//! In a run with a replication target, the off-site replica must keep all its objects, whatever the operator has confirmed. A run with a
+//! roster may end with the loss of all machines but one ([`survivor`]).
 
 mod catalog;
 mod draw;
 mod inventory;
 mod recovery;
 mod replica;
+mod survivor;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -59,6 +61,12 @@ pub(super) async fn check(ctx: &SimContext, store: Option<Arc<OtherStore>>) {
         && let Err(error) = run(ctx, store, &draw::draw(world)).await
     {
         world.fail_run(format!("{error:#}"));
+    }
+    if world.violations().is_empty()
+        && let Some(plan) = survivor::draw(world)
+        && let Err(error) = Box::pin(survivor::run(ctx, &plan)).await
+    {
+        world.fail_run(format!("after a last survivor: {error:#}"));
     }
 }
 

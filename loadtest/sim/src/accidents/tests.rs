@@ -1,14 +1,15 @@
 //! Fixed sequences of accidents. Many tests inject a bug that the checks must detect. A "forced" node is one that ran `force-new-cluster`.
 
+use super::survivor::{self, Plan, Step};
 use super::{Accident, run};
 use crate::admin::AdminClient;
 use crate::clients::{BUCKET, SimContext};
 use crate::commands::Command;
 use crate::feed::Consumers;
 use crate::inspect;
-use crate::knobs::{FeedKnobs, Knobs};
+use crate::knobs::{FeedKnobs, Knobs, Signatures};
 use crate::net::{HostId, Inbound};
-use crate::options::{Bug, Redundancy};
+use crate::options::{Bug, Members, Redundancy};
 use crate::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, put};
 use crate::world::World;
 use hayloft_common::layout::PartitionState;
@@ -102,6 +103,39 @@ fn nodes_that_follow_any_forced_layout_drop_their_partitions() {
         force_new_cluster_and_wait(&ctx.world, 2).await;
         assert!(!keeps_all_partitions(&ctx.world, 0));
     });
+}
+
+/// The lost machines return, and the gateway restarts before the survivor.
+fn reboot_after_a_last_survivor(
+    bug: Option<Bug>,
+    signatures: Signatures,
+    is_outdated: bool,
+) -> Result<(), String> {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.members.kind, knobs.members.signatures) = (None, Members::Roster, signatures);
+    };
+    QuietCluster::with(change).bug(bug).run(|ctx| async move {
+        let steps =
+            [Step::Return, Step::Stop(0), Step::Restart(GATEWAY), Step::Restart(0), Step::Restart(GATEWAY)];
+        let steps = steps.map(|step| (step, MINUTE / 3)).to_vec();
+        survivor::run(&ctx, &Plan { survivor: 0, is_outdated, steps })
+            .await
+            .map_err(|error| format!("{error:#}"))
+    })
+}
+
+#[test]
+fn a_last_survivor_stays_the_cluster_when_the_lost_machines_return() {
+    for (signatures, is_outdated) in [(Signatures::Never, false), (Signatures::FromStart, true)] {
+        assert_eq!(reboot_after_a_last_survivor(None, signatures, is_outdated), Ok(()));
+    }
+}
+
+#[test]
+fn a_gateway_that_ignores_the_choice_goes_back_to_the_lost_machines() {
+    let error =
+        reboot_after_a_last_survivor(Some(Bug::ChoiceIgnored), Signatures::FromStart, false).unwrap_err();
+    assert!(error.contains("a deleted object has come back"), "{error}");
 }
 
 /// How many deleted objects are readable after node 1 was rolled back to before their deletion.

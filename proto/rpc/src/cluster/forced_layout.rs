@@ -1,5 +1,6 @@
 //! Split-brain checks for forced layouts. An operator forces a layout with `force-new-cluster`, without consensus, after losing the other nodes. A
-//! member must not adopt that layout if those nodes are in fact running (`common/docs/data-safety.md`, "Forced layouts").
+//! member must not adopt that layout if those nodes are in fact running (`common/docs/data-safety.md`, "Forced layouts"), unless the owner has
+//! chosen it with the recovery key.
 
 use crate::roster::MemberRole;
 use crate::transport::pool::Pool;
@@ -31,6 +32,17 @@ pub(crate) fn is_contested(
         .or(local_node)
         .is_some_and(|node| layout.has_role(node) && is_excluded_and_up(&node))
         || (0..layout.current.partitions()).any(has_quorum)
+}
+
+/// Whether a member at `own_epoch` may adopt the layout of `epoch` although the owner has chosen several sides. Each side may have acknowledged
+/// writes, so a member stays on the side that it was on. One that was on none follows only the node on its machine.
+pub(crate) fn is_own_side(pool: &Pool, own_epoch: u64, epoch: u64) -> bool {
+    let choices = pool.trust().choices();
+    let Some(side) = choices.side_of(epoch).filter(|_| choices.are_in_conflict()) else { return true };
+    match choices.side_of(own_epoch) {
+        Some(own) => own == side,
+        None => node_of_own_machine(pool).is_some_and(|node| side.nodes.contains(&node)),
+    }
 }
 
 /// The storage node that the roster lists on this gateway's machine.

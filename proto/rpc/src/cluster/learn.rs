@@ -25,6 +25,7 @@ impl Cluster {
     /// current layout is now at least as new as `layout`.
     #[boxed]
     pub async fn learn(&self, layout: ActiveLayout) -> bool {
+        self.leave_abandoned_layout();
         let current = self.layout();
         if layout.epoch <= current.epoch {
             if self.pool.trust().lacks_signature(&current) && layout == *current && self.verify(&layout) {
@@ -33,6 +34,22 @@ impl Cluster {
             return true;
         }
         self.verify(&layout) && self.adopt(layout).await
+    }
+
+    /// Makes a gateway drop a layout that the owner has abandoned. It then serves nothing until it has the chosen one, whose epoch may be lower.
+    /// A storage node keeps its layout, because its rows belong to it.
+    pub(crate) fn leave_abandoned_layout(&self) {
+        let current = self.layout();
+        if self.pool.role() != Role::Gateway || !self.pool.trust().is_abandoned(current.epoch) {
+            return;
+        }
+        let empty = Arc::new(ActiveLayout::empty(current.current.parameters, current.current.bits));
+        self.layout.rcu(|old| if old.epoch == current.epoch { empty.clone() } else { old.clone() });
+        self.epochs.send_modify(|epoch| *epoch = self.layout().epoch);
+        tracing::warn!(
+            epoch = current.epoch,
+            "leaving the layout, because another one was chosen with the recovery key"
+        );
     }
 
     /// Whether a layout has the required signature. A gateway also rejects epochs below the one that it has saved, so that an old layout cannot be
@@ -67,10 +84,17 @@ impl Cluster {
         {
             return Some("gives a role to a bridge");
         }
+        if trust.is_abandoned(layout.epoch) {
+            return Some("was abandoned with the recovery key");
+        }
+        if !forced_layout::is_own_side(&self.pool, current.epoch.max(trust.saved_epoch()), layout.epoch) {
+            return Some("is one of several that were chosen with the recovery key");
+        }
         let is_split_brain = is_forced_since(current.epoch, layout.epoch)
             && !trust.has_bug(PlantedBug::FollowsForcedLayout)
             && (self.store.has_partitions()
-                || forced_layout::is_contested(&self.pool, self.colocated_node(), &current, layout));
+                || !trust.is_abandoned(current.epoch)
+                    && forced_layout::is_contested(&self.pool, self.colocated_node(), &current, layout));
         is_split_brain.then_some("was forced with `force-new-cluster` on another machine")
     }
 
@@ -104,6 +128,8 @@ impl Cluster {
             newer
         });
         tracing::info!(epoch = new.epoch, version = new.current.version, phase = ?new.phase, "layout adopted");
+        // The choice may have arrived after the check above.
+        self.leave_abandoned_layout();
         true
     }
 

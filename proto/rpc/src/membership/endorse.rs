@@ -5,7 +5,7 @@
 //! the storage nodes' consensus state, so that one node cannot get a forged layout signed.
 
 use super::layout_consensus::{AgreeError, Agreement};
-use crate::cluster::forced_layout::node_of_own_machine;
+use crate::cluster::forced_layout::{is_own_side, node_of_own_machine};
 use crate::message::membership::ReadLayout;
 use crate::roster::signed::Decision;
 use crate::roster::{MemberRole, Roster};
@@ -47,7 +47,7 @@ impl Agreement {
         })
     }
 
-    /// Signs a layout that this gateway cannot verify, if most nodes have it, or if it was forced on this machine.
+    /// Signs a layout that this gateway cannot verify, if most nodes have it, if the owner has chosen it, or if it was forced on this machine.
     #[boxed]
     pub async fn endorse_reported(&self) {
         let (cluster, trust) = (self.cluster(), self.cluster().pool().trust());
@@ -55,6 +55,7 @@ impl Agreement {
         let Some(roster) = trust.gateway_key().and(trust.roster()).filter(|_| !trust.is_pool()) else {
             return;
         };
+        cluster.leave_abandoned_layout();
         let before = cluster.layout();
         let verified = self.verified_layout();
         let mut voters = voters(&roster, verified.as_deref());
@@ -68,10 +69,16 @@ impl Agreement {
             verified.is_none() && register.committed().is_empty() && register.accepted().is_none()
         };
         voters.retain(|node| !registers.get(node).is_some_and(is_new));
-        registers.retain(|node, _| voters.contains(node));
+        // An abandoned node stays a voter, so that fewer nodes do not become a majority.
+        registers.retain(|node, register| {
+            voters.contains(node) && !trust.is_abandoned(register.committed().epoch)
+        });
         let first = first_to_sign(&voters, &registers, &before).filter(|_| trust.saved_epoch() == 0);
         let held = held_by_majority(&roster, &voters, &registers, &before).into_iter().chain(first);
-        let found = held.max_by_key(|layout| layout.epoch).or_else(|| self.locally_forced_layout(&registers));
+        let found = held
+            .max_by_key(|layout| layout.epoch)
+            .or_else(|| self.chosen_layout(&roster, &registers))
+            .or_else(|| self.locally_forced_layout(&registers));
         let is_update =
             |layout: &ActiveLayout| layout.epoch > before.epoch || *layout == *before && !self.is_signed();
         if let Some(layout) =
@@ -80,6 +87,21 @@ impl Agreement {
         {
             self.sign_and_announce(layout.clone()).await;
         }
+    }
+
+    /// The layout that the owner has chosen, if all nodes that the choice names still have it.
+    fn chosen_layout<'a>(&self, roster: &Roster, registers: &'a Registers) -> Option<&'a ActiveLayout> {
+        let pool = self.cluster().pool();
+        let known = self.cluster().layout().epoch.max(pool.trust().saved_epoch());
+        let mut choices = roster.choices().in_force().filter(|choice| choice.epoch >= known);
+        choices.find_map(|choice| {
+            let layout = registers.get(choice.nodes.first()?)?.committed();
+            let has_it = |node| registers.get(node).is_some_and(|register| register.committed() == layout);
+            (layout.epoch == choice.epoch
+                && choice.nodes.iter().all(has_it)
+                && is_own_side(pool, known, layout.epoch))
+            .then_some(layout)
+        })
     }
 
     /// A layout forced on this machine. It is trusted because a user who can run `force-new-cluster` here also administers this gateway.

@@ -127,7 +127,8 @@ impl Membership {
 
     /// Whether a newly started member should delay adopting a forced `layout` until it hears from nodes that may not have adopted it.
     pub(super) fn awaits_earlier_layout(&self, layout: &ActiveLayout) -> bool {
-        if !self.cluster.layout().is_empty() {
+        if !self.cluster.layout().is_empty() || self.cluster.pool().trust().choices().is_chosen(layout.epoch)
+        {
             return false;
         }
         let (pool, progress) = (self.cluster.pool(), self.progress());

@@ -110,8 +110,11 @@ impl Membership {
             }
         }
         let layouts = answers.values().map(|answer| answer.register.committed());
+        let choices = trust.choices();
         let signed = layouts.filter(|layout| {
             !layout.is_empty()
+                && !choices.abandons(layout.epoch)
+                && !choices.are_in_conflict()
                 && trust.requires_signatures()
                 && trust.is_signed_layout(layout, Decision::Committed)
         });

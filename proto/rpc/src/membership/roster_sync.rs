@@ -20,6 +20,7 @@ impl Membership {
         let (this, trust) = (self.clone(), self.cluster.pool().trust().clone());
         self.cluster.env().spawn("roster changes", async move {
             let on_change = || {
+                this.cluster.leave_abandoned_layout();
                 this.drop_unsigned();
                 this.accept_new_members();
                 let nodes = this.peers.lock().keys().copied().collect();

@@ -3,6 +3,7 @@
 //! The roster is the cluster's member list. Its *root key* is derived from the operator's recovery key. A new machine presents an invitation token
 //! to a *registrar*, the node that the invitation names, which countersigns its admission.
 
+use super::choice::Choice;
 use super::key::{SigningKey, verify};
 use crate::message;
 use hayloft_common::crypt::KeyState;
@@ -167,6 +168,8 @@ pub enum Statement {
     /// Tells the gateways to give a node's role to its successor, and then to remove it. `by` is a node or an invitation. Signed by the root key
     /// or by a gateway. Release 0.4 ignores this.
     Replace { node: NodeId, by: NodeId },
+    /// Says which side of a split cluster is the cluster. Signed by the root key. Release 0.5 ignores this.
+    Choose(Choice),
 }
 
 /// A statement and its signatures.

@@ -4,6 +4,7 @@
 //! gateways, and (4) admissions of the machines that gateways invited. No stage can invalidate an earlier one. The result therefore depends only on
 //! the set of entries, and no gateway can remove another gateway.
 
+use super::choice::Choices;
 use super::encryption::Encryption;
 use super::entry::{Entry, Grant, Invitation, MachineKeys, Review, Statement};
 use super::types::{InvitationState, Invited, MemberRole, RosterMember};
@@ -32,6 +33,7 @@ pub(super) struct Evaluation {
     pub(super) requires_signatures: bool,
     pub(super) secret_retired: bool,
     pub(super) review: Option<Review>,
+    pub(super) choices: Choices,
     pub(super) encryption: Encryption,
 }
 
@@ -128,6 +130,7 @@ impl Evaluation {
             }
             Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
             Some(Statement::Pool { gateway, .. }) => _ = self.pools.insert(*gateway),
+            Some(Statement::Choose(choice)) => _ = self.choices.0.insert(parsed.id, choice.clone()),
             Some(Statement::RetireSecret) => self.secret_retired = true,
             Some(Statement::Review(review)) => self.review = self.review.max(Some(*review)),
             Some(Statement::RequireSignatures { admissions }) => {

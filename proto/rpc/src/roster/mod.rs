@@ -3,6 +3,7 @@
 //! A roster is a set of signed entries. Two rosters merge by union, after which unauthorized entries are dropped, so a roster
 //! spreads by gossip and needs no consensus. This module does no I/O itself.
 
+mod choice;
 mod confirmation;
 pub mod consent;
 mod encryption;
@@ -24,6 +25,7 @@ pub mod trust;
 mod types;
 mod wrapped_key;
 
+pub use choice::{Choice, Choices};
 pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Review, Statement};
 pub use key::SigningKey;
 pub use merge::MAX_ENTRIES;

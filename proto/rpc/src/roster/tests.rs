@@ -1,5 +1,6 @@
 //! Tests which signers have authority for which statements, and that merging does not depend on order.
 
+mod choices;
 mod hostile;
 mod keys;
 mod signatures;

@@ -7,7 +7,7 @@
 use crate::error::{Refusal, RemoteCode, RpcError};
 use crate::message::membership::MergeRoster;
 use crate::roster::file::{Addresses, RosterFileError, RosterStore, SavedRoster};
-use crate::roster::{Entry, MemberRole, Review, Roster, RosterError, SigningKey, Statement, escrow};
+use crate::roster::{Choices, Entry, MemberRole, Review, Roster, RosterError, SigningKey, Statement, escrow};
 use hayloft_common::config::RpcSecret;
 use hayloft_common::crypt::{KeyState, Ring};
 use hayloft_common::env::Entropy;
@@ -224,6 +224,20 @@ impl Trust {
         self.state.wait_for(|state| state.roster.as_ref().and_then(|roster| roster.review()) != known).await;
     }
 
+    /// The owner's choices among the sides of a split.
+    pub fn choices(&self) -> Choices {
+        let choices = self.state.read(|state| Some(state.roster.as_ref()?.choices().clone()));
+        choices.filter(|_| !self.has_bug(PlantedBug::ChoiceIgnored)).unwrap_or_default()
+    }
+
+    /// Whether the owner has abandoned the layout of `epoch`.
+    pub fn is_abandoned(&self, epoch: u64) -> bool {
+        !self.has_bug(PlantedBug::ChoiceIgnored)
+            && self
+                .state
+                .read(|state| state.roster.as_ref().is_some_and(|roster| roster.choices().abandons(epoch)))
+    }
+
     /// The keys that were wrapped for this gateway.
     pub fn ring(&self) -> Option<Ring> {
         self.roster()?.ring_for(self.key()?)
@@ -403,9 +417,10 @@ impl Trust {
         self.state.wait_for(|state| !state.equals(&saved)).await;
     }
 
-    /// See [`SavedRoster::epoch`].
+    /// See [`SavedRoster::epoch`]. An abandoned epoch shows only that the gateway has had a signed layout, so it counts as the first.
     pub(crate) fn saved_epoch(&self) -> u64 {
-        self.state.read(|state| state.epoch)
+        let epoch = self.state.read(|state| state.epoch);
+        if self.is_abandoned(epoch) { 1 } else { epoch }
     }
 
     pub(crate) fn record_epoch(&self, epoch: u64) {
