@@ -95,8 +95,12 @@ function reportRemoval({ name, isInvitation, delivery, isIncomplete }) {
  */
 async function confirmRemoval(key, changed) {
   const plan = await act("RemoveMachine", { name: key, dryRun: true });
-  const { name, isInvitation, needsRecoveryKey, risks, warning } = plan;
+  const { name, isInvitation, needsRecoveryKey, risks, warning, refusal } = plan;
   const title = isInvitation ? `Cancel the invitation for ${name}` : `Remove ${name}`;
+  if (refusal) {
+    show(`${name} cannot be removed here`, riskNotice(risks));
+    return;
+  }
   if (needsRecoveryKey) {
     const command = recoveryKeyCommand("This change", `hayloft remove ${shellWord(name)}`);
     show(title, riskNotice(risks), warning && notice("warn", warning), command);

@@ -144,7 +144,8 @@ def test_an_unsafe_removal_shows_the_risk_and_the_advice(page: Page, paris: Mach
     press(page, "Remove paris")
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("It runs the last gateway")
-    assert command(dialog) == ["remove", "paris"]
+    expect(dialog).to_contain_text("paris cannot be removed here")
+    expect(dialog).not_to_contain_text("hayloft remove")
     press(dialog, "Close")
     press(page, "Remove lyon")
     expect(dialog).to_contain_text(re.compile("not safe.*writes would fail.*First move its data"))

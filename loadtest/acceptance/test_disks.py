@@ -96,6 +96,11 @@ def recover(machine: Machine, *words: Word) -> Any:
     return outcome
 
 
+def end_review(machine: Machine) -> None:
+    """The cluster is not healthy until the review of the lost gateway is confirmed."""
+    wait_for(lambda: "The review has ended" in machine.run("review", "confirm", "--all").stdout)
+
+
 def grow(paris: Machine, nodes: int) -> None:
     wait_for(lambda: paris.nodes_up() == nodes)
     paris.ctl("layout", "apply", "--copies", 3)
@@ -131,6 +136,7 @@ def test_a_single_machine_returns_and_its_disks_are_never_mistaken(new: NewMachi
     for surviving in [[f"--meta={meta}"], []]:
         assert recover(paris, *data(*disks), *surviving)["nodeId"] == created["nodeId"]
         eventually(photos.check)
+        end_review(paris)
         settle(paris)
         photos.put("later")
         assert [machine["name"] for machine in paris.ctl("machines")["machines"]] == ["paris"]
@@ -242,6 +248,7 @@ def test_a_redundant_machine_survives_each_disk_and_grows(new: NewMachine, tmp_p
     shutil.rmtree(disks[0])
     recover(paris, *data(*reversed(disks)))
     eventually(photos.check)
+    end_review(paris)
     await_refill(paris)
 
     lyon, nantes = new("lyon"), new("nantes")
@@ -296,6 +303,7 @@ def test_a_server_returns_from_its_disks(new_server: NewServer, tmp_path: pathli
     assert "HAYLOFT_RECOVERY_KEY" in server.fails(**KEY)
     server.start(**KEY, HAYLOFT_RECOVERY_KEY=key).ready()
     assert server.client().get_object(Bucket="photos", Key="cat")["Body"].read() == body
+    assert "The review has ended" in server.run("review", "confirm", "--all")
     eventually(lambda: server.run("health", "--strict"))
     server.stop()
     (tmp_path / "unused").mkdir()

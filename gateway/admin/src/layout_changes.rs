@@ -140,10 +140,10 @@ impl LayoutManager {
         }
     }
 
-    /// Fetches the active layout and the staged changes from the storage nodes.
+    /// Fetches the active layout and the staged changes from the storage nodes. A removed gateway has only the last known ones.
     #[boxed]
     pub async fn current(&self) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
-        if !self.membership.round().await {
+        if !self.membership.round().await && !self.cluster().pool().trust().is_removed() {
             let detail = "no storage node is reachable; check `storage_peers` and the network".into();
             return Err(ApplyError::Unreachable { detail });
         }

@@ -365,6 +365,7 @@ impl Admin {
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, caller };
         call.log_subject(endpoint);
+        self.check_not_removed(endpoint)?;
         self.check_token_review(endpoint, &call).await?;
         let audit_description = self.describe_change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;

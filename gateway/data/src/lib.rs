@@ -109,6 +109,11 @@ impl Host for Gateway {
     fn workers(&self) -> &Workers {
         &self.workers
     }
+
+    /// A gateway that was removed no longer acts for the cluster.
+    fn is_ready(&self) -> bool {
+        !self.control.is_gateway_removed()
+    }
 }
 
 /// Memory for one XML body, held until it is dropped. See [`Gateway::reserve_body_memory`].

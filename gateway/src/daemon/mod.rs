@@ -341,9 +341,18 @@ fn start_background_work(
     let delivery = delivery::start(gateway, options);
     let alerts =
         worker::run(gateway.clone(), Alerts::new(gateway.clone(), monitor, delivery.throttles(), instance));
-    let stop = ports.stop.clone();
-    env.spawn("health alerts", async move {
-        stop.run_until_cancelled(alerts).await;
+    let stop = ports.stop.child_token();
+    let (trust, running) = (core.membership.cluster().pool().trust().clone(), delivery.clone());
+    let alerts = stop.clone().run_until_cancelled_owned(alerts);
+    env.spawn("health alerts", async move { _ = alerts.await });
+    // No worker of a removed gateway begins another step. Alerts and deliveries run for long within one, so they are cancelled.
+    env.spawn("stop when removed", async move {
+        trust.removed().await;
+        tracing::warn!(
+            "this gateway was removed from the cluster, so its background jobs and alerts have stopped"
+        );
+        stop.cancel();
+        running.stop().await;
     });
     delivery
 }

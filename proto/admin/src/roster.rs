@@ -203,8 +203,8 @@ pub struct RemoveMachine {
     /// Describe the removal and its risks, without changing anything.
     #[serde(default)]
     pub dry_run: bool,
-    /// If `needsRecoveryKey`: a roster in standard base 64 in which the recovery key has revoked `keys`. In an encrypted cluster, it
-    /// should also rotate the keys if one of them is a gateway's.
+    /// If `needsRecoveryKey`: a roster in standard base 64 in which the recovery key has revoked `keys`. If one of them is a gateway's, it
+    /// must also start a review and, in an encrypted cluster, rotate the keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<String>,
 }
@@ -241,6 +241,9 @@ pub struct RemovedMachine {
     pub review: Option<ReviewInfo>,
     /// The steps that complete the removal, in order.
     pub next_steps: Vec<NextStep>,
+    /// The one of `risks` that `force` does not override, such as that a gateway never removes itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 /// A follow-up action for the operator.

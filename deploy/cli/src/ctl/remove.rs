@@ -7,20 +7,20 @@ use super::encryption::AFTER_ROTATION;
 use super::find::confirm;
 use super::report::{Report, show_steps, warn};
 use super::review;
-use super::signer::{Signer, check_plan};
+use super::signer::{Signer, check_plan, decode_roster};
 use super::table::printable;
 use crate::client::Client;
 use clap::Args;
 use hayloft_common::errln;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{Endpoint, RemoveMachine, RemovedMachine};
+use hayloft_proto::admin::{Endpoint, RemoveMachine, RemovedMachine, RosterInfo};
 use hayloft_proto::machines::{self, Target};
-use hayloft_proto::roster::Roster;
+use hayloft_proto::roster::{Clients, Roster};
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
 const INCOMPLETE_REMOVAL_ERROR: &str = "the removal is not complete, because too few storage nodes have confirmed it, and the others may still accept \
-    the machine. Bring them back, then repeat this command. If you sent it to the removed gateway, repeat it on another one";
+    the machine. Bring them back, then repeat this command";
 const REPLACE_SECRETS_ADVICE: &str = "\nIf you do not trust its host, also run `hayloft encryption --wait`, check `hayloft layout show`, and replace \
     its TLS certificate and any admin token or sign-on secret that its configuration shared with other gateways.\n";
 
@@ -32,7 +32,7 @@ pub struct Remove {
     /// Confirm the removal of a machine, which cannot be undone
     #[arg(long)]
     yes: bool,
-    /// Remove the machine even if that loses data or interrupts service
+    /// Remove the machine even if that loses data or interrupts service. A gateway never removes itself
     #[arg(long)]
     force: bool,
     /// For a stolen gateway: also refuse all access keys, admin tokens and anonymous requests, until you confirm or replace them
@@ -45,19 +45,20 @@ pub struct Remove {
 }
 
 pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<Report> {
+    // Ignore a failure, because the token may be allowed to remove machines but not to list them.
+    let members = client.roster().await.ok();
+    if let Some(members) = &members {
+        check_successor(options, members)?;
+    }
     let request =
         RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
     let (json, plan) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
     let name = printable(&plan.name);
-    warn_of_disk_nodes(client, &plan.name).await;
-    let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &printable(risk) + "\n");
-    let is_confirmed = options.force && options.yes;
-    if !risks.is_empty() && !is_confirmed {
-        return Ok(Report {
-            json,
-            text: format!("Removing {name} now is not safe:\n{risks}"),
-            refusal: Some("nothing was changed. To remove it anyway, for example because it was stolen, add --force --yes".to_owned()),
-        });
+    if let Some(members) = &members {
+        warn_of_disk_nodes(client, members, &plan.name);
+    }
+    if plan.refusal.is_some() || !plan.risks.is_empty() && !(options.force && options.yes) {
+        return Ok(Report { json, text: show_risks(&plan), refusal: Some(describe_refusal(&plan)) });
     }
     if !plan.is_invitation && !plan.keys.is_empty() {
         if let Some(warning) = &plan.warning {
@@ -103,11 +104,53 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     Ok(Report { json, text, refusal: is_incomplete.then(|| INCOMPLETE_REMOVAL_ERROR.to_owned()) })
 }
 
+fn show_risks(plan: &RemovedMachine) -> String {
+    let risks = plan.risks.iter().filter(|risk| Some(*risk) != plan.refusal.as_ref());
+    let list = risks.fold(String::new(), |text, risk| text + "- " + &printable(risk) + "\n");
+    if list.is_empty() {
+        list
+    } else {
+        format!("Removing {} now is not safe:\n{list}", printable(&plan.name))
+    }
+}
+
+fn describe_refusal(plan: &RemovedMachine) -> String {
+    match &plan.refusal {
+        Some(refusal) => format!(
+            "{} cannot be removed here, even with --force. {}",
+            printable(&plan.name),
+            printable(refusal)
+        ),
+        None => {
+            "nothing was changed. To remove it anyway, for example because it was stolen, add --force --yes"
+                .to_owned()
+        }
+    }
+}
+
+/// Refuses the options for a stolen gateway if its name has passed to a replacement that is up. The operator most likely means the former.
+fn check_successor(options: &Remove, info: &RosterInfo) -> anyhow::Result<()> {
+    let is_named = |name: &str| name.eq_ignore_ascii_case(&options.name);
+    let mut running =
+        info.machines.iter().filter(|machine| machine.is_up && !machine.removed && is_named(&machine.name));
+    let Some(gateway) = running.find_map(|machine| machine.gateway) else { return Ok(()) };
+    if !options.force && !options.pause_clients
+        || !decode_roster(info)?.removed_members().any(|old| old.role.is_gateway() && is_named(&old.name))
+    {
+        return Ok(());
+    }
+    anyhow::bail!(
+        "nothing was changed, because the lost gateway of {} is already revoked, and that name now belongs to its running replacement. If \
+         the lost machine was stolen, run `hayloft review pause-clients`. To remove the replacement, name it by its key, {}, on another \
+         machine's gateway",
+        printable(&options.name),
+        gateway.short()
+    )
+}
+
 /// Warns about the other nodes on a machine that was set up with `init --redundant`. They are separate members, named `NAME-diskN`, and
 /// keep their access until each one is removed.
-async fn warn_of_disk_nodes(client: &Client, name: &str) {
-    // Ignore a failure, because the token may be allowed to remove machines but not to list them.
-    let Ok(info) = client.roster().await else { return };
+fn warn_of_disk_nodes(client: &Client, info: &RosterInfo, name: &str) {
     for machine in info.machines.iter().filter(|machine| !machine.removed) {
         let number = machine.name.strip_prefix(name).and_then(|rest| rest.strip_prefix("-disk"));
         if number.is_some_and(|number| number.parse::<u8>().is_ok()) {
@@ -138,8 +181,7 @@ fn check_removal(plan: &RemovedMachine, target: &Target, roster: &Roster) -> any
     )
 }
 
-/// Signs the removal of `target`. For a gateway, also starts a review and rotates the encryption keys, so that the removed gateway cannot
-/// decrypt new data.
+/// Signs the removal of `target`.
 fn sign_removal(
     signer: &mut Signer,
     options: &Remove,
@@ -151,34 +193,26 @@ fn sign_removal(
         gateway.is_some() || !options.pause_clients,
         "nothing was changed, because --pause-clients is only for a machine with a gateway"
     );
-    let (keys, state) = (target.keys(signer.roster()), signer.roster().key_state());
+    let keys = target.keys(signer.roster());
     let were_clients_paused = signer.roster().review().is_some_and(|review| review.pauses_clients);
     let are_clients_paused = were_clients_paused && plan.review.as_ref().is_none_or(|review| review.is_open);
     if keys.is_empty() {
         // The machine is already removed. Restart the review only to pause clients, because a restart discards earlier confirmations.
         if options.pause_clients && !were_clients_paused {
             confirm(options.yes, review::PAUSE_CLIENTS_PROMPT)?;
-            signer.start_review(true)?;
+            signer.pause_clients()?;
         }
         return Ok(());
     }
+    anyhow::ensure!(
+        options.pause_clients || !are_clients_paused || gateway.is_none_or(|machine| machine.pending),
+        "nothing was changed, because this would resume the clients that are paused: add --pause-clients, or finish `hayloft review` first"
+    );
+    if gateway.is_some() && signer.roster().key_state().is_encrypted() && !signer.roster().can_rotate() {
+        warn("the removed gateway keeps the current key, because no key generation is left");
+    }
     let removal = signer.roster().removal(keys);
-    signer.sign(&removal)?;
-    let Some(machine) = gateway else { return Ok(()) };
-    // A failed rotation is only a warning: a stolen gateway must be removable even if the key generations are exhausted.
-    if state.is_encrypted()
-        && let Err(error) = signer.start_generation(state.oldest)
-    {
-        warn(&format!("the removed gateway keeps the current key: {error}"));
-    }
-    if !machine.pending || options.pause_clients {
-        anyhow::ensure!(
-            options.pause_clients || !are_clients_paused,
-            "nothing was changed, because this would resume the clients that are paused: add --pause-clients, or finish `hayloft review` first"
-        );
-        signer.start_review(options.pause_clients)?;
-    }
-    Ok(())
+    Ok(signer.sign_with(&removal, if options.pause_clients { Clients::Paused } else { Clients::Served })?)
 }
 
 fn show_review(removed: &RemovedMachine) -> String {

@@ -3,14 +3,14 @@
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
-use super::report::Report;
+use super::report::{Report, warn};
 use super::signer::Signer;
 use super::table::printable;
 use crate::client::Client;
 use clap::Subcommand;
-use hayloft_proto::admin::{ConfirmReview, Endpoint, ReviewInfo};
+use hayloft_proto::admin::{ConfirmReview, Endpoint, ReviewInfo, ReviewItem};
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub(super) const PAUSE_CLIENTS_PROMPT: &str = "start a new review, and refuse all access keys, admin tokens and anonymous requests until you confirm them";
 
@@ -38,25 +38,66 @@ pub enum ReviewCommand {
 }
 
 pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> anyhow::Result<Report> {
-    let (json, info) = match command {
-        None => client.get_as(Endpoint::GetReview, &[]).await?,
+    // This also stops `pause-clients` on a gateway of release 0.3, which would accept the signed roster entry and ignore it.
+    let (json, before) = client.get_as(Endpoint::GetReview, &[]).await?;
+    match command {
+        None => Ok(Report::new(json, show(&before))),
         Some(ReviewCommand::Confirm { items, all }) => {
-            client
-                .post_as(Endpoint::ConfirmReview, &[], &ConfirmReview { items: items.clone(), all: *all })
-                .await?
+            let request = ConfirmReview { items: items.clone(), all: *all };
+            let (json, after) = client.post_as(Endpoint::ConfirmReview, &[], &request).await?;
+            Ok(Report::new(json, show_confirmed(&before, &after) + &show(&after)))
         }
         Some(ReviewCommand::PauseClients { yes, recovery_key_file }) => {
             confirm(*yes, PAUSE_CLIENTS_PROMPT)?;
-            // Check that the gateway supports reviews. Release 0.3 does not: it would accept the signed roster entry and ignore it.
-            client.get(Endpoint::GetReview, &[]).await?;
-            let mut signer = Signer::new(client, recovery_key_file.as_deref()).await?;
-            signer.start_review(true)?;
-            signer.import(client).await?;
-            client.get_as(Endpoint::GetReview, &[]).await?
+            pause_clients(client, recovery_key_file.as_deref()).await
         }
-    };
-    let done = if matches!(command, Some(ReviewCommand::Confirm { .. })) { "Confirmed. " } else { "" };
-    Ok(Report::new(json, format!("{done}{}", show(&info))))
+    }
+}
+
+async fn pause_clients(client: &Client, recovery_key_file: Option<&Path>) -> anyhow::Result<Report> {
+    let mut signer = Signer::new(client, recovery_key_file).await?;
+    signer.pause_clients()?;
+    anyhow::ensure!(
+        !signer.import(client).await?.confirmed.is_empty(),
+        "only this gateway has paused its clients, because no storage node has confirmed the change: see `hayloft status`, then repeat \
+         this command"
+    );
+    for machine in client.roster().await?.machines {
+        if let Some(gateway) = machine.gateway.filter(|_| !machine.removed && !machine.is_up) {
+            warn(&format!(
+                "{} is down, and its gateway is still a member, which this pause does not lock out. If it was stolen, run `hayloft \
+                 remove {} --force --yes --pause-clients`",
+                machine.name,
+                gateway.short()
+            ));
+        }
+    }
+    let (json, info) = client.get_as(Endpoint::GetReview, &[]).await?;
+    Ok(Report::new(json, show(&info)))
+}
+
+/// Says what a confirmation has changed. Empty if no review was open.
+fn show_confirmed(before: &ReviewInfo, after: &ReviewInfo) -> String {
+    if !before.is_open {
+        return String::new();
+    }
+    let is_confirmed = |item: &&ReviewItem| after.items.iter().all(|waiting| waiting.id != item.id);
+    let (resumed, kept): (Vec<_>, Vec<_>) =
+        before.items.iter().filter(is_confirmed).partition(|item| item.is_paused);
+    let mut text = String::new();
+    for (label, items) in [("Confirmed and resumed", &resumed), ("Kept, and never paused", &kept)] {
+        let ids: Vec<_> = items.iter().map(|item| printable(&item.id)).collect();
+        if !ids.is_empty() {
+            let _ = writeln!(text, "{label}: {}.", ids.join(", "));
+        }
+    }
+    if resumed.iter().any(|item| item.id.starts_with("key/") || item.id.starts_with("token/")) {
+        text += "The resumed keys and tokens work again for anyone who has their secrets. Delete those that a thief may have.\n";
+    }
+    if !after.is_open {
+        text += "The review has ended. ";
+    }
+    text
 }
 
 /// Returns a notice if a review has paused this access key, or else an empty string.
@@ -91,7 +132,10 @@ pub(super) fn show(info: &ReviewInfo) -> String {
     }
     text += "\nConfirm each item that you keep, which resumes it: `hayloft review confirm KIND/ID`. If you trust the machine's host, run \
              `hayloft review confirm --all`.\n";
-    if !info.pauses_clients {
+    if info.pauses_clients {
+        text += "The admin token in each gateway's configuration is never paused. If the stolen machine had the same one, for example in \
+                 HAYLOFT_ADMIN_TOKEN, change it now.\n";
+    } else {
         text += "Clients keep working, so a thief who can reach a gateway can still use the keys, tokens and public buckets. To lock \
                  out all clients until you confirm them, run `hayloft review pause-clients`.\n";
     }

@@ -12,10 +12,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::Generation;
 use hayloft_common::env::Env;
-use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery, RosterInfo};
-use hayloft_proto::roster::{RecoveryKey, Review, Roster, RosterError, Statement};
+use hayloft_proto::roster::{Clients, RecoveryKey, Roster, RosterError, Statement};
 use hayloft_proto::{message, release_order};
 use std::path::Path;
 
@@ -57,8 +56,14 @@ impl Signer {
         &self.roster
     }
 
+    /// A statement that revokes a gateway also rotates the keys and starts a review.
     pub(crate) fn sign(&mut self, statement: &Statement) -> Result<(), RosterError> {
-        self.roster = self.roster.signed(statement, &self.key.root_key())?;
+        self.sign_with(statement, Clients::AsBefore)
+    }
+
+    /// As [`Signer::sign`], with a choice of what that review does to clients.
+    pub(super) fn sign_with(&mut self, statement: &Statement, clients: Clients) -> Result<(), RosterError> {
+        self.roster = self.roster.signed_by_owner(statement, &self.key, clients, &*Env::real().entropy)?;
         Ok(())
     }
 
@@ -87,14 +92,10 @@ impl Signer {
         )
     }
 
-    /// Starts a review, which pauses configuration that a removed gateway could have planted. Earlier confirmations are discarded.
-    pub(super) fn start_review(&mut self, pauses_clients: bool) -> Result<(), RosterError> {
-        self.sign(&Statement::Review(Review {
-            serial: self.roster.review().map_or(0, |last| last.serial.saturating_add(1)),
-            pauses_clients,
-            generation: self.roster.key_state().newest,
-            nonce: Hash(Env::real().random_bytes()),
-        }))
+    /// Starts a review that pauses clients. Earlier confirmations are discarded.
+    pub(super) fn pause_clients(&mut self) -> Result<(), RosterError> {
+        self.roster = self.roster.with_review(&self.key, Clients::Paused, &*Env::real().entropy)?;
+        Ok(())
     }
 
     /// Wraps the newest encryption key for each gateway that does not have it yet.

@@ -359,6 +359,7 @@ impl Server<'_> {
     async fn check_settings(&self, installed: &Installed) -> anyhow::Result<usize> {
         let mut found = warnings::without_effect(&self.settings, installed)?;
         if installed.has_gateway {
+            found.extend(self.settings.check_lost_gateway()?);
             found.extend(
                 provision::leftovers(&self.client()?, &self.declared, &Applied::load(&self.settings.dir)?)
                     .await?,

@@ -315,7 +315,6 @@ fn describe_restored_node(machine: &Machine, outcome: &mut Outcome) {
             "Any earlier gateway of this machine is revoked. Check the cluster:",
             &["hayloft status".into()],
         );
-        outcome.add_line("If its system disk was stolen, also run `hayloft review pause-clients`.");
     }
 }
 

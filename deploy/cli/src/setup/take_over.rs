@@ -4,9 +4,9 @@ use super::machine::Machine;
 use super::outcome::Outcome;
 use super::{local_api, redundant, reinstall};
 use crate::ctl::{Connection, Signer};
-use hayloft_common::crypt::MAX_GENERATION;
 use hayloft_common::env::Env;
-use hayloft_proto::roster::{RecoveryKey, Roster, Statement};
+use hayloft_common::errln;
+use hayloft_proto::roster::{Clients, RecoveryKey, Roster, Statement};
 use std::time::Duration;
 
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,17 +24,24 @@ pub(super) fn is_waiting(machine: &Machine) -> bool {
     lacks_key(machine) || machine.roster.as_ref().is_some_and(|roster| !is_synced_from_nodes(roster))
 }
 
-/// Signs the removal of the lost gateway. Also rotates the encryption keys, because they were on its lost system disk.
+/// Signs the removal of lost gateways, while no gateway is running that could be sent it.
 pub(super) fn revoke(roster: &Roster, removal: &Statement, key: &RecoveryKey) -> anyhow::Result<Roster> {
-    let roster = roster.signed(removal, &key.root_key())?;
-    if !can_rotate(&roster) {
-        return Ok(roster);
-    }
-    Ok(roster.with_new_key(key, roster.key_state().oldest, &*Env::real().entropy)?)
+    let roster = roster.signed_by_owner(removal, key, Clients::AsBefore, &*Env::real().entropy)?;
+    errln!("{}", review_notice(&roster));
+    Ok(roster)
 }
 
-fn can_rotate(roster: &Roster) -> bool {
-    roster.key_state().is_encrypted() && roster.key_state().newest < MAX_GENERATION
+/// Says what the review after a revocation pauses, and how to end it.
+fn review_notice(roster: &Roster) -> String {
+    let clients = if roster.review().is_some_and(|review| review.pauses_clients) {
+        "Access keys and admin tokens are paused too, because the previous review paused them."
+    } else {
+        "If the machine was stolen, run `hayloft review pause-clients` instead."
+    };
+    format!(
+        "Revoking a lost gateway pauses alerts, replication and lifecycle rules. Check them with `hayloft review`, and resume them with \
+         `hayloft review confirm --all`. {clients}"
+    )
 }
 
 pub(super) fn has_lost_gateway(machine: &Machine) -> bool {
@@ -87,9 +94,7 @@ pub(super) async fn finish(
             }
         }
         signer.sign(&removal)?;
-        if can_rotate(&roster) {
-            signer.start_generation(roster.key_state().oldest)?;
-        }
+        outcome.add_line(review_notice(signer.roster()));
         outcome.changes.push("removed the lost gateway".into());
     } else if lacks_key(machine) {
         outcome.add_line(

@@ -230,6 +230,13 @@ impl Settings {
         Ok(take_over::is_waiting(&machine) || take_over::has_lost_gateway(&machine))
     }
 
+    /// A warning if a recovery was left before it revoked the lost gateway.
+    pub(crate) fn check_lost_gateway(&self) -> anyhow::Result<Option<String>> {
+        const TEXT: &str = "Another gateway has this machine's name, and can still read and change all data. If this machine replaces it, revoke it \
+            with `hayloft recover` and the recovery key.";
+        Ok(take_over::has_lost_gateway(&self.machine()?).then(|| TEXT.to_owned()))
+    }
+
     /// Takes those steps, if the recovery key is still supplied.
     pub(crate) async fn take_over(&self) -> anyhow::Result<()> {
         if self.has_recovery_key() && self.needs_takeover()? {

@@ -68,7 +68,8 @@ fn kind_and_advice(item: &Item) -> (&'static str, &'static str) {
         ),
         Item::Key(_) => (
             "key",
-            "Access keys: the gateway knew every secret. Replace them with `hayloft key create` and `hayloft key delete`.",
+            "Access keys: the gateway knew every secret. Replace them with `hayloft key create` and `hayloft key delete`. For a key \
+             that `hayloft server` declares, declare a new secret and restart the server.",
         ),
         Item::Token(_) => (
             "token",

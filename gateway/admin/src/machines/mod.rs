@@ -6,6 +6,7 @@ mod invite;
 mod remove;
 pub(super) mod replace;
 mod review;
+mod revocation;
 mod signatures;
 
 use super::announce;
@@ -188,6 +189,9 @@ impl Admin {
         if before.is_none() {
             // The signer of the first roster becomes the owner, and can then remove any node.
             self.require_owner(Endpoint::ImportRoster, call).await?;
+        }
+        if let Some(before) = &before {
+            self.check_revocations(before, &after)?;
         }
         self.check_key_change(before.as_deref(), &after)?;
         if after.requires_signatures() {

@@ -1,5 +1,6 @@
 //! RemoveMachine: checks the risks, revokes the machine's keys, and stages the removal of its role.
 
+use super::revocation::{LAST_GATEWAY, refusal};
 use super::{FULL_SCOPE, decode_base64};
 use crate::compliance::AT_STAKE;
 use crate::health::{
@@ -26,6 +27,30 @@ impl From<FindError> for AdminError {
 fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
     roster.member(key).is_some_and(|member| member.role.is_gateway())
         || roster.invitation(key).is_some_and(|invited| invited.invitation.grant.gateway)
+}
+
+fn risks(roster: &Roster, facts: &Facts, machine: &Machine) -> Vec<String> {
+    let mut risks = machine.node.map(|node| removal_risks(facts, node)).unwrap_or_default();
+    if !roster.is_secret_retired() {
+        risks.push(
+            "It could connect again with rpc_secret. First finish the conversion with `hayloft init --existing --finish`."
+                .to_owned(),
+        );
+    }
+    risks
+}
+
+fn check_risks(caller: &AdminCaller, request: &RemoveMachine, plan: &RemovedMachine) -> AdminResult<()> {
+    if plan.risks.is_empty() {
+        return Ok(());
+    }
+    // A refused removal that needs the recovery key fails later, when its signed roster is checked.
+    if request.force && (plan.refusal.is_none() || plan.needs_recovery_key) {
+        return Ok(caller.require(FULL_SCOPE, "force a removal that can lose data")?);
+    }
+    let advice = if plan.refusal.is_none() { " To remove it anyway, use `force`." } else { "" };
+    let text = format!("{} was not removed. {}{advice}", plan.name, plan.risks.join(" "));
+    Err(AdminError::conflict("RemovalUnsafe", text))
 }
 
 impl Admin {
@@ -62,16 +87,7 @@ impl Admin {
             }
             return Ok(removed);
         }
-        if !removed.risks.is_empty() && !request.force {
-            let text = format!(
-                "{name} was not removed. {} To remove it anyway, use `force`.",
-                removed.risks.join(" ")
-            );
-            return Err(AdminError::conflict("RemovalUnsafe", text));
-        }
-        if !removed.risks.is_empty() {
-            caller.require(FULL_SCOPE, "force a removal that can lose data")?;
-        }
+        check_risks(caller, &request, &removed)?;
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
         // For a gateway, require only its own key to be revoked. A compromised gateway could keep adding other keys under its name, and
@@ -79,15 +95,17 @@ impl Admin {
         let required = gateway.map_or_else(|| removed.keys.clone(), |gateway| vec![gateway]);
         let merged = merged.filter(|merged| required.iter().all(|key| merged.is_removed(*key)));
         if let Some(merged) = &merged {
+            self.check_revocations(&roster, merged)?;
             self.check_key_change(Some(&*roster), merged)?;
             removed.keys.retain(|key| merged.is_removed(*key));
             removed.new_generation =
                 Some(merged.key_state().newest).filter(|new| *new > roster.key_state().newest);
         } else if removed.needs_recovery_key {
-            return Err(AdminError::conflict(
-                "NeedsRecoveryKey",
-                format!("only the recovery key can remove {name}: use `hayloft remove`"),
-            ));
+            let text = match &removed.refusal {
+                Some(refusal) => format!("{name} was not removed. {refusal}"),
+                None => format!("only the recovery key can remove {name}: use `hayloft remove`"),
+            };
+            return Err(AdminError::conflict("NeedsRecoveryKey", text));
         } else if let Some(node) =
             guarded.filter(|node| facts.layout.has_role(*node) && facts.is_connected(*node))
             && self.conflicts_with_removals(node).await
@@ -97,7 +115,7 @@ impl Admin {
             );
             return Err(AdminError::conflict("NeedsRecoveryKey", text));
         }
-        // Stage the layout change before the revocation, because a gateway that removes its own machine loses access to the cluster.
+        // Stage the layout change before the revocation, which cuts the connections that this machine relays.
         match self.stage_removals(&facts, node).await {
             // A staging failure must not block a gateway's revocation. The next steps list the roles that remain.
             Err(error) if gateway.is_some() => tracing::warn!(%error, "cannot stage the removal of a role"),
@@ -128,16 +146,19 @@ impl Admin {
         let node = machine.and_then(|machine| machine.node);
         let ends_majority = !keys.is_empty() && node.is_some_and(|node| removal_ends_majority(facts, node));
         let is_enrolled = roster.member(self.announcer.id()).is_some();
+        let refusal = refusal(roster, self.announcer.id(), &keys);
+        let member = machine.filter(|machine| !machine.removed);
+        let mut risks = member.map(|machine| risks(roster, facts, machine)).unwrap_or_default();
+        let is_last = |gateway| roster.gateways().map(|member| member.id).eq([gateway]);
+        let is_last_gateway = member.and_then(|machine| machine.gateway).is_some_and(is_last);
+        risks.extend(refusal.clone().or_else(|| is_last_gateway.then(|| LAST_GATEWAY.to_owned())));
         RemovedMachine {
             name: target.name().to_owned(),
             is_invitation: machine.is_none(),
             needs_recovery_key: ends_majority
                 || keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(roster, *key)),
             keys,
-            risks: machine
-                .filter(|machine| !machine.removed)
-                .map(|machine| self.risks(roster, facts, machine))
-                .unwrap_or_default(),
+            risks,
             warning: node.and_then(|node| facts.abandoned_writes(node)).map(str::to_owned),
             encryption: encryption_state(facts),
             new_generation: None,
@@ -145,6 +166,7 @@ impl Admin {
             is_incomplete: false,
             review: None,
             next_steps: Vec::new(),
+            refusal,
         }
     }
 
@@ -155,30 +177,6 @@ impl Admin {
             Some(Target::Invitation { name, .. }) => format!("the invitation for \"{name}\""),
             None => format!("the machine \"{text}\""),
         }
-    }
-
-    fn risks(&self, roster: &Roster, facts: &Facts, machine: &Machine) -> Vec<String> {
-        let mut risks = machine.node.map(|node| removal_risks(facts, node)).unwrap_or_default();
-        if machine.gateway.is_some() && !machine.pending && roster.gateways().count() == 1 {
-            risks.push(
-                "It runs the last gateway, so no client or command could reach the cluster. First add another with `hayloft invite \
-                 NAME --gateway`."
-                    .to_owned(),
-            );
-        } else if machine.gateway == Some(self.announcer.id()) {
-            risks.push(
-                "It runs the gateway that this request was sent to, which could not confirm or finish the removal. Use another \
-                 machine's gateway."
-                    .to_owned(),
-            );
-        }
-        if !roster.is_secret_retired() {
-            risks.push(
-                "It could connect again with rpc_secret. First finish the conversion with `hayloft init --existing --finish`."
-                    .to_owned(),
-            );
-        }
-        risks
     }
 
     /// Stages the removal of the roles of `node` and of all removed nodes, and unstages any such role that was never applied.

@@ -148,15 +148,21 @@ impl Control {
         .await
     }
 
-    /// Gives a key a new secret. Temporary credentials, presigned URLs and console sessions of the old one end with it.
+    /// Gives a key a new secret. Temporary credentials, presigned URLs and console sessions of the old one end with it. An open review no
+    /// longer pauses the key, because the removed gateway knows only the old secret.
     #[boxed]
     pub async fn replace_secret(&self, id: &KeyId, secret: String) -> DomainResult<KeyRow> {
         self.require(Capability::SecretReplacement)?;
-        let now_ms = self.rows.env.wall_millis();
-        self.change_key(id, |row| {
+        let (now_ms, mut is_new) = (self.rows.env.wall_millis(), false);
+        let replace = |row: &mut KeyRow| {
+            is_new = row.secret != secret;
             (row.secret, row.created_ms) = (secret, now_ms.max(row.created_ms.saturating_add(1)));
-        })
-        .await
+        };
+        let row = self.change_key(id, replace).await?;
+        if is_new {
+            self.confirm_new(Item::Key(id.to_string())).await;
+        }
+        Ok(row)
     }
 
     /// Deletes a key permanently. Its id cannot be reused.

@@ -18,6 +18,7 @@ use hayloft_common::limits::MAX_SETTING;
 use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::setting::number::REVIEW;
 use hayloft_proto::roster::Review;
+use hayloft_proto::roster::trust::Trust;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -25,6 +26,10 @@ impl Control {
     /// The latest review, which may be finished.
     pub(crate) fn review(&self) -> Option<Review> {
         self.rows.store.trust()?.review()
+    }
+
+    pub(crate) fn is_gateway_removed(&self) -> bool {
+        self.rows.store.trust().is_some_and(Trust::is_removed)
     }
 
     /// Completes when a review begins after this call, even if the future is first polled later.
@@ -132,7 +137,7 @@ impl Control {
         Ok(())
     }
 
-    /// Confirms an item that this gateway has just created, so that an open review does not pause it. The APIs let only confirmed
+    /// Confirms an item that this gateway has just created or given a new secret, so that an open review does not pause it. The APIs let only confirmed
     /// callers create one. The future is boxed because this function and `set_setting` call each other.
     pub(super) fn confirm_new(&self, item: Item) -> BoxFuture<'_, ()> {
         Box::pin(async move {

@@ -16,6 +16,7 @@ pub(crate) mod key;
 mod merge;
 pub mod pool;
 pub mod retired_keys;
+mod revocation;
 pub mod row_keys;
 pub mod signed;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub use choice::{Choice, Choices};
 pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Review, Statement};
 pub use key::SigningKey;
 pub use merge::MAX_ENTRIES;
+pub use revocation::Clients;
 pub use text::{RecoveryKey, TextError, Token};
 pub use types::{InvitationState, Invited, MemberRole, RosterMember};
 
@@ -161,7 +163,7 @@ impl Roster {
         Ok(entries)
     }
 
-    /// Adds a statement. Fails if the signer has no authority for it.
+    /// Adds a statement. Fails if the signer has no authority for it. Commands use [`Roster::signed_by_owner`] for a removal.
     pub fn signed(&self, statement: &Statement, signer: &SigningKey) -> Result<Self, RosterError> {
         let entry = Entry::new(self.authority, statement, signer);
         let Merged { state, is_over_quota: false } = self.merge(vec![entry.clone()])? else {

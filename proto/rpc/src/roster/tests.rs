@@ -3,6 +3,7 @@
 mod choices;
 mod hostile;
 mod keys;
+mod revocation;
 mod signatures;
 
 use super::*;

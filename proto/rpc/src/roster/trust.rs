@@ -279,6 +279,17 @@ impl Trust {
         }
     }
 
+    /// Whether this member's roster revokes its own key. That is signed, and final.
+    pub fn is_removed(&self) -> bool {
+        self.key().is_some_and(|key| self.role_of(key.id()) == Err(Refusal::Removed))
+    }
+
+    /// Completes when [`Trust::is_removed`] holds.
+    pub async fn removed(&self) {
+        let Some(own) = self.key().map(SigningKey::id) else { return std::future::pending().await };
+        self.state.wait_for(|state| self.role_in(state, own) == Err(Refusal::Removed)).await;
+    }
+
     /// Completes when the peer's access is revoked.
     pub(crate) async fn revoked(&self, peer: NodeId) {
         if self.has_bug(PlantedBug::RemovalKeepsConnections) {

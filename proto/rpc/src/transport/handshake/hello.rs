@@ -10,7 +10,8 @@
 //!
 //! The proof is a keyed hash over the TLS channel binding, the side and both node IDs, so it can be neither replayed in another session nor
 //! reflected. It is zero without a secret. The credential is the part of the roster that admits the sender, for a peer that does not know the
-//! sender yet. Protocol N talks to N−1: the highest common version is selected. Fields may be appended; unknown trailing bytes are ignored.
+//! sender yet. It also shows a revoked gateway its revocation. Protocol N talks to N−1: the highest common version is selected. Fields may be
+//! appended; unknown trailing bytes are ignored.
 
 use crate::error::Refusal;
 use crate::limits::{Limits, MAX_DATA_FRAME, MAX_HEAD, MAX_HELLO};
@@ -140,7 +141,8 @@ pub struct Hello {
 impl Hello {
     /// The hello that `member` sends in `session`.
     pub fn new(member: &Member, session: &Session, kind: Kind, params: Params) -> Self {
-        let credential = member.trust.roster().map(|roster| roster.credential(session.local));
+        let credential =
+            member.trust.roster().map(|roster| roster.credential_for(session.local, session.peer));
         Self {
             min: member.protocol.0,
             max: member.protocol.1,
