@@ -3,7 +3,8 @@
 //! Only the latest operation on each key is kept, so engines need not define what two writes of one key in one
 //! batch mean. A batch can be read back, so it also serves as the overlay of writes not committed yet.
 
-use super::Space;
+use super::key::check_key;
+use super::{MetaError, Space};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -105,6 +106,10 @@ impl Batch {
         for (space, key, value) in later.into_ops() {
             self.set(space, key, value);
         }
+    }
+
+    pub(super) fn check_keys(&self) -> Result<(), MetaError> {
+        self.iter().try_for_each(|(_, key, _)| check_key(key))
     }
 
     fn set(&mut self, space: Space, key: Bytes, value: Option<Bytes>) {

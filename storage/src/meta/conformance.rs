@@ -1,6 +1,6 @@
 //! The conformance test suite that every metadata engine must pass.
 
-use super::{Batch, Direction, Engine, KeyRange, Space, Step, View};
+use super::{Batch, Direction, Engine, KeyRange, MAX_KEY, MetaError, Space, Step, View};
 use hayloft_common::schema::TableId;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -18,6 +18,7 @@ pub(super) fn run(fresh: impl Fn() -> Reopen) {
     a_full_scan_ignores_later_writes_and_compactions(&*fresh()());
     scans_stop_and_seek(&*fresh()());
     large_values_survive_reopening(&fresh());
+    oversized_keys_are_refused_by_every_call(&*fresh()());
     random_batches_and_scans_equal_a_plain_map(&*fresh()());
     no_snapshot_shows_half_a_batch(&*fresh()());
 }
@@ -53,6 +54,30 @@ fn batches_span_keyspaces_and_survive_reopening(open: &Reopen) {
     check(&*engine);
     drop(engine);
     check(&*open());
+}
+
+fn oversized_keys_are_refused_by_every_call(engine: &dyn Engine) {
+    let (longest, oversized) = (vec![b'k'; MAX_KEY], vec![b'k'; MAX_KEY + 1]);
+    let refusal = Err(MetaError::KeyTooLong { len: MAX_KEY + 1 });
+    for mut batch in
+        [Batch::of_put(OBJECT, oversized.clone(), "v"), Batch::of_delete(OBJECT, oversized.clone())]
+    {
+        batch.put(OBJECT, "beside it", "v");
+        assert_eq!(engine.commit(batch, true), refusal);
+    }
+    engine.commit(Batch::of_put(OBJECT, longest.clone(), "v"), true).unwrap();
+    for view in [engine as &dyn View, &*engine.snapshot()] {
+        assert_eq!(keys(view, &KeyRange::all()), std::slice::from_ref(&longest));
+        assert_eq!(view.get(OBJECT, &oversized).map(drop), refusal);
+        for direction in [Direction::Forward, Direction::Reverse] {
+            for range in
+                [KeyRange::prefix(&oversized), KeyRange::new("a", oversized.clone()), KeyRange::all()]
+            {
+                let seek = &mut |_: &_, _: &_| Step::Seek(oversized.clone());
+                assert_eq!(view.scan(OBJECT, &range, direction, seek), refusal);
+            }
+        }
+    }
 }
 
 fn snapshots_ignore_later_writes(engine: &dyn Engine) {

@@ -43,6 +43,8 @@ pub enum MetaError {
     Locked { path: PathBuf },
     #[error("the metadata mirror is unreadable: {reason}")]
     Mirror { reason: String },
+    #[error("metadata: a key of {len} bytes is too long; use a shorter name or prefix")]
+    KeyTooLong { len: usize },
     #[error("metadata: the engine was closed")]
     Closed,
 }

@@ -14,14 +14,16 @@
 //! seconds on a busy disk. Replicas receive the same rows, so equal memtables would fill together and stall all replicas at once. Each node therefore
 //! has its own memtable size ([`Config::for_node`]).
 
+use super::key::check_key;
 use super::{
-    Batch, Direction, Engine, Entries, Identity, KeyRange, MetaError, Snapshot, Space, SpaceStats, Stats,
-    Step, View, Visitor, format,
+    Batch, Direction, Engine, Identity, KeyRange, MetaError, Snapshot, Space, SpaceStats, Stats, View,
+    Visitor, format,
 };
 pub use config::Config;
 use error::engine_error;
 use files::HeldFiles;
 use upkeep::Blobs;
+use view::FjallView;
 mod blobs;
 mod config;
 #[cfg(test)]
@@ -32,10 +34,10 @@ mod foreign;
 mod journals;
 mod spin;
 mod upkeep;
+mod view;
 
 use bytes::Bytes;
-use fjall::{AbstractTree as _, Database, Keyspace, PersistMode, Readable};
-use lsm_tree::Guard as _;
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use parking_lot::{Mutex, RwLock};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -43,8 +45,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How many entries a scan steps over towards a seek target before it opens a new iterator there.
-const STEPS_BEFORE_SEEK: usize = 4;
 /// The attempts, and the delay between them, to open a locked directory. The previous engine may still be closing.
 const OPEN_ATTEMPTS: (u32, std::time::Duration) = (10, std::time::Duration::from_millis(50));
 /// fjall's smallest journal limit.
@@ -214,6 +214,7 @@ impl FjallEngine {
 
 impl View for FjallEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
+        check_key(key)?;
         let value = self.space(space).get(key).map_err(|e| engine_error("a read", e))?;
         Ok(value.map(Bytes::from))
     }
@@ -232,6 +233,7 @@ impl View for FjallEngine {
 impl Engine for FjallEngine {
     fn commit(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
         self.check_writable()?;
+        batch.check_keys()?;
         if batch.is_empty() {
             return if durable { self.sync() } else { Ok(()) };
         }
@@ -343,83 +345,6 @@ impl Engine for FjallEngine {
 
     fn is_poisoned(&self) -> bool {
         self.poisoned.load(Ordering::Acquire)
-    }
-}
-
-struct FjallView {
-    snapshot: fjall::Snapshot,
-    spaces: Arc<Vec<Keyspace>>,
-}
-
-impl Snapshot for FjallView {
-    /// fjall's iterators keep their snapshot open, and with it every later memtable. An iterator of the tree owns only what it reads.
-    fn entries(&self, space: Space) -> Entries {
-        let keyspace = self.spaces[space.index()].clone();
-        Box::new(keyspace.tree.iter(self.snapshot.seqno(), None).map(move |entry| {
-            // Keeps the directory locked while its files are in use.
-            let _keyspace = &keyspace;
-            let (key, value) = entry.into_inner().map_err(|e| engine_error("a scan", e.into()))?;
-            Ok((key.into(), value.into()))
-        }))
-    }
-}
-
-impl View for FjallView {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
-        let value =
-            self.snapshot.get(&self.spaces[space.index()], key).map_err(|e| engine_error("a read", e))?;
-        Ok(value.map(Bytes::from))
-    }
-
-    fn scan(
-        &self,
-        space: Space,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), MetaError> {
-        let keyspace = &self.spaces[space.index()];
-        let mut range = range.clone();
-        let mut target: Option<Vec<u8>> = None;
-        while !range.is_empty() {
-            let mut entries = match &range.to {
-                Some(to) => self.snapshot.range(keyspace, range.from.as_slice()..to.as_slice()),
-                None => self.snapshot.range(keyspace, range.from.as_slice()..),
-            };
-            let mut skipped = 0;
-            loop {
-                let entry = match direction {
-                    Direction::Forward => entries.next(),
-                    Direction::Reverse => entries.next_back(),
-                };
-                let Some(entry) = entry else { return Ok(()) };
-                let reached = |key: &[u8]| match (&target, direction) {
-                    (None, _) => true,
-                    (Some(target), Direction::Forward) => *key >= **target,
-                    (Some(target), Direction::Reverse) => *key < **target,
-                };
-                let (key, value) =
-                    entry.into_inner_if(|key| reached(key)).map_err(|e| engine_error("a scan", e))?;
-                let Some(value) = value.filter(|_| reached(&key)) else {
-                    skipped += 1;
-                    if skipped < STEPS_BEFORE_SEEK {
-                        continue;
-                    }
-                    break;
-                };
-                target = None;
-                match visit(&Bytes::from(key), &Bytes::from(value)) {
-                    Step::Next => {}
-                    Step::Seek(key) => (target, skipped) = (Some(key), 0),
-                    Step::Stop => return Ok(()),
-                }
-            }
-            // Only a seek to a distant key leaves the inner loop.
-            if let Some(key) = target.take() {
-                range = range.narrowed(key, direction);
-            }
-        }
-        Ok(())
     }
 }
 

@@ -20,6 +20,7 @@
 
 mod map;
 
+use super::key::check_key;
 use super::{
     Batch, Direction, Engine, Entries, KeyRange, MetaError, Snapshot, Space, SpaceStats, Stats, Step, View,
     Visitor,
@@ -216,6 +217,7 @@ impl MemoryEngine {
 
 impl View for MemoryEngine {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
+        check_key(key)?;
         Ok(self.read(space)?.get(key).cloned())
     }
 
@@ -227,13 +229,13 @@ impl View for MemoryEngine {
         visit: &mut Visitor<'_>,
     ) -> Result<(), MetaError> {
         // The map is shared, not locked: the visitor may read other keyspaces meanwhile.
-        scan_map(&*self.read(space)?, range, direction, visit);
-        Ok(())
+        scan_map(&*self.read(space)?, range, direction, visit)
     }
 }
 
 impl Engine for MemoryEngine {
     fn commit(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
+        batch.check_keys()?;
         self.with(|state| {
             if state.poisoned {
                 return Err(MetaError::Poisoned);
@@ -319,6 +321,7 @@ impl Snapshot for MemoryView {
 
 impl View for MemoryView {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
+        check_key(key)?;
         Ok(self.map(space)?.get(key).cloned())
     }
 
@@ -329,12 +332,17 @@ impl View for MemoryView {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<(), MetaError> {
-        scan_map(self.map(space)?, range, direction, visit);
-        Ok(())
+        scan_map(self.map(space)?, range, direction, visit)
     }
 }
 
-fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visitor<'_>) {
+fn scan_map(
+    map: &Map,
+    range: &KeyRange,
+    direction: Direction,
+    visit: &mut Visitor<'_>,
+) -> Result<(), MetaError> {
+    range.check_keys()?;
     let mut range = range.clone();
     while !range.is_empty() {
         let mut entries = map.range(&range.from, range.to.as_deref());
@@ -343,10 +351,11 @@ fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visit
                 Direction::Forward => entries.next(),
                 Direction::Reverse => entries.next_back(),
             };
-            let Some((key, value)) = entry else { return };
+            let Some((key, value)) = entry else { return Ok(()) };
             match visit(key, value) {
                 Step::Next => {}
                 Step::Seek(target) => {
+                    check_key(&target)?;
                     // A target that the scan has already passed is ignored, and the scan continues after the current key.
                     break match direction {
                         Direction::Forward if *target <= **key => [&key[..], &[0]].concat(),
@@ -354,11 +363,12 @@ fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visit
                         _ => target,
                     };
                 }
-                Step::Stop => return,
+                Step::Stop => return Ok(()),
             }
         };
         range = range.narrowed(target, direction);
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! - a durable commit has been synced when it returns, and with it every batch committed before it; a crash
 //!   keeps all durable batches and a prefix, in commit order, of those after the last durable one;
 //! - a scan, and everything read through one [`Engine::snapshot`], sees one state;
+//! - a key or bound that is longer than [`MAX_KEY`] fails its call ([`MetaError::KeyTooLong`]), and changes nothing;
 //! - after a failed write or sync, the engine rejects all writes ([`MetaError::Poisoned`]): what reached the disk is unknown until it is reopened.
 //!
 //! The engine knows nothing about rows and does not serialize read-modify-write cycles. The single writer in `commit` does that.
@@ -20,6 +21,7 @@ pub(crate) mod copy;
 pub mod error;
 pub mod fjall;
 pub mod format;
+mod key;
 pub mod memory;
 pub mod range;
 pub mod space;
@@ -27,6 +29,7 @@ pub mod space;
 pub use batch::Batch;
 pub use error::MetaError;
 pub use format::Identity;
+pub use key::MAX_KEY;
 pub use range::{Direction, KeyRange, Step};
 pub use space::Space;
 

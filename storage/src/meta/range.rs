@@ -1,5 +1,7 @@
 //! Key ranges and scan control.
 
+use super::MetaError;
+use super::key::check_key;
 pub use hayloft_common::schema::sort_key::after_prefix;
 
 /// The keys from `from` (included) up to `to` (excluded; to the end of the keyspace if absent).
@@ -33,6 +35,10 @@ impl KeyRange {
     /// Whether `key` is inside.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.to.as_ref().is_none_or(|to| *key < **to)
+    }
+
+    pub(super) fn check_keys(&self) -> Result<(), MetaError> {
+        check_key(&self.from).and(self.to.as_deref().map_or(Ok(()), check_key))
     }
 
     /// What remains of the range once a scan jumps to `key` (see [`Step::Seek`]).

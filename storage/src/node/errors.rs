@@ -9,7 +9,10 @@ use std::io::ErrorKind;
 
 impl From<MetaError> for RpcError {
     fn from(error: MetaError) -> Self {
-        Self::remote(RemoteCode::Io, error.to_string())
+        match error {
+            MetaError::KeyTooLong { .. } => Self::bad_request(error.to_string()),
+            _ => Self::remote(RemoteCode::Io, error.to_string()),
+        }
     }
 }
 
