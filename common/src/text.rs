@@ -5,24 +5,41 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 /// The size limit of a document or a secret. It ends the reading of a wrong file, such as `/dev/urandom`.
-const MAX_BYTES: u64 = 1 << 20;
+pub const MAX_BYTES: u64 = 1 << 20;
 
 /// Reads UTF-8, or UTF-16 as Windows PowerShell writes it, and drops a byte order mark.
 pub fn read(input: impl Read) -> io::Result<String> {
-    let (mut bytes, invalid) = (Vec::new(), |text| io::Error::new(ErrorKind::InvalidData, text));
-    input.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_BYTES {
-        return Err(invalid("it is larger than 1 MiB: is it the right file?"));
-    }
-    decode(bytes).ok_or_else(|| invalid("it is not UTF-8 or UTF-16 text: save it as UTF-8"))
+    to_text(read_limited(input, MAX_BYTES)?)
 }
 
 pub fn read_file(path: &Path) -> io::Result<String> {
+    to_text(read_bytes(path, MAX_BYTES)?)
+}
+
+/// Reads a file that the user has named, and that may therefore be endless. `max_bytes` is a multiple of 1 MiB.
+pub fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     if path.is_dir() {
         let text = "it is a directory. Docker creates one if the file to mount does not exist: check the path on the host";
         return Err(io::Error::new(ErrorKind::IsADirectory, text));
     }
-    read(File::options().read(true).open(path)?)
+    read_limited(File::options().read(true).open(path)?, max_bytes)
+}
+
+fn read_limited(input: impl Read, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        let text = format!("it is larger than {} MiB: is it the right file?", max_bytes >> 20);
+        return Err(io::Error::new(ErrorKind::InvalidData, text));
+    }
+    Ok(bytes)
+}
+
+/// Decodes bytes as [`read`] does.
+pub fn to_text(bytes: Vec<u8>) -> io::Result<String> {
+    let invalid =
+        || io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 or UTF-16 text: save it as UTF-8");
+    decode(bytes).ok_or_else(invalid)
 }
 
 /// An ASCII character at the start reveals UTF-16 without a byte order mark.

@@ -22,7 +22,7 @@ pub fn set(topic: &'static str, warnings: impl IntoIterator<Item = String>) {
 pub fn current() -> Vec<String> {
     // The file exists only while there are warnings.
     let passed = std::env::var_os(FILE_VARIABLE)
-        .and_then(|file| std::fs::read_to_string(file).ok())
+        .and_then(|file| crate::text::read_file(file.as_ref()).ok())
         .unwrap_or_default();
     BY_TOPIC.lock().values().flatten().cloned().chain(passed.lines().map(str::to_owned)).collect()
 }

@@ -38,7 +38,7 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
 /// environment sets keys.
 pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), ConfigError> {
     let fail = |problems| ConfigError { path: path.into(), problems };
-    let text = match std::fs::read_to_string(path) {
+    let text = match crate::text::read_file(path) {
         Ok(text) => relocation::for_current_place(path, text),
         Err(error)
             if error.kind() == ErrorKind::NotFound
@@ -96,14 +96,10 @@ pub(super) fn read_optional<T: Default>(
     path: &Path,
     parse: fn(&str) -> Result<T, Problem>,
 ) -> Result<T, ConfigError> {
-    let unreadable = |text| Err(Problem { line: None, text });
-    let parsed = match std::fs::read_to_string(path) {
+    let parsed = match crate::text::read_file(path) {
         Ok(text) => parse(&text),
-        Err(error) => match error.kind() {
-            ErrorKind::NotFound => Ok(T::default()),
-            ErrorKind::InvalidData => unreadable("this file is not UTF-8 text: save it as UTF-8".into()),
-            _ => unreadable(format!("cannot read this file: {error}")),
-        },
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        Err(error) => Err(Problem { line: None, text: format!("cannot read this file: {error}") }),
     };
     parsed.map_err(|problem| ConfigError { path: path.into(), problems: vec![problem] })
 }

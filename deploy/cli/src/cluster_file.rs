@@ -80,10 +80,10 @@ pub struct ProxyEndpoint {
 
 impl ClusterFile {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read(path).with_context(|| {
+        let text = hayloft_common::text::read_file(path).with_context(|| {
             format!("cannot read {}: give the file that `hayloft dev` wrote", path.display())
         })?;
-        serde_json::from_slice(&text)
+        serde_json::from_str(&text)
             .with_context(|| format!("{} is not a file that `hayloft dev` wrote", path.display()))
     }
 

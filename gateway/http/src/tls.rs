@@ -186,7 +186,8 @@ pub(crate) fn expiry_of(certificate: &[u8]) -> Option<u64> {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
+    hayloft_common::text::read_bytes(path, hayloft_common::text::MAX_BYTES)
+        .map_err(|source| TlsError::Read { path: path.to_owned(), source })
 }
 
 fn configure(files: &TlsFiles, certificate: &[u8], key: &[u8]) -> Result<ServerConfig, TlsError> {

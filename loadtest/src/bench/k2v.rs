@@ -54,8 +54,8 @@ fn value(index: u64) -> Vec<u8> {
 
 /// URLs of the K2V ports of a cluster of `hayloft dev`.
 pub(crate) fn endpoints_of(cluster: &Path) -> Result<Vec<String>> {
-    let text =
-        std::fs::read_to_string(cluster).with_context(|| format!("cannot read {}", cluster.display()))?;
+    let text = hayloft_common::text::read_file(cluster)
+        .with_context(|| format!("cannot read {}", cluster.display()))?;
     let file: Value = serde_json::from_str(&text).context("the cluster file is not valid JSON")?;
     let urls = file["k2v"]["endpoints"].as_array().cloned().unwrap_or_default();
     Ok(urls.iter().filter_map(|url| url.as_str()).map(str::to_owned).collect())

@@ -116,7 +116,7 @@ struct Process {
 impl Cluster {
     /// Reads a cluster file.
     pub fn read(path: &Path) -> Result<Self> {
-        let text = std::fs::read_to_string(path).with_context(|| {
+        let text = hayloft_common::text::read_file(path).with_context(|| {
             format!("cannot read {}: give the file that `hayloft dev --json` wrote", path.display())
         })?;
         Self::parse(&text)

@@ -29,7 +29,7 @@ impl Enrolment {
     /// Loads a roster and its recovery key. `None` if there is no roster file, as in a cluster with a shared secret.
     pub fn open(env: &Env, roster_file: &Path, key_file: &Path) -> Result<Option<Self>> {
         let Some(SavedRoster { roster, .. }) = SavedRoster::load(roster_file)? else { return Ok(None) };
-        let text = std::fs::read_to_string(key_file)
+        let text = hayloft_common::text::read_file(key_file)
             .with_context(|| format!("cannot read {}", key_file.display()))?;
         Ok(Some(Self { env: env.clone(), key: text.parse()?, roster }))
     }

@@ -127,7 +127,7 @@ fn hand_edited_files_are_parsed_or_get_a_clear_error() {
         (b"upload = 4Mbit", "bandwidth.toml:1: "),
         (b"[[schedule]]\nbetween = '1-2'", "sets no limit"),
         (overlapping, "01:00-03:00 and 02:00-04:00 overlap"),
-        (b"\xff\xfeu\0p\0", "save it as UTF-8"),
+        (b"# p\xe2t\xe9", "save it as UTF-8"),
     ] {
         let error = load(content).unwrap_err();
         assert!(error.contains(expected), "{error}");

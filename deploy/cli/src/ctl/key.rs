@@ -185,12 +185,12 @@ async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
 
 /// The first line of standard input.
 fn read_secret() -> anyhow::Result<String> {
-    use std::io::BufRead as _;
+    use std::io::{BufRead as _, Read as _};
     let (mut input, mut line) = (std::io::stdin().lock(), Vec::new());
     if input.is_terminal() {
         errln!("Secret of the key:");
     }
-    input.read_until(b'\n', &mut line)?;
+    input.by_ref().take(hayloft_common::text::MAX_BYTES + 1).read_until(b'\n', &mut line)?;
     // In little-endian UTF-16, the line feed has a second byte.
     line.extend((line.contains(&0) && line.len() % 2 == 1).then_some(0));
     let line = hayloft_common::text::read(&line[..]).context("cannot read the secret from standard input")?;

@@ -104,7 +104,8 @@ fn secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>>
 pub(super) fn certificates(path: &Path) -> anyhow::Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let bytes = hayloft_common::text::read_bytes(path, hayloft_common::text::MAX_BYTES)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let (text, mut pem) = (String::from_utf8_lossy(&bytes), String::new());
     for (content, _) in text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END)) {
         let _ = writeln!(pem, "{BEGIN}{content}{END}");

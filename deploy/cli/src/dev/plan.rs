@@ -354,8 +354,8 @@ impl State {
             }
         }
         for path in extra_files {
-            let added =
-                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+            let added = hayloft_common::text::read_file(path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
             let _ = write!(text, "\n{}\n", added.trim_end());
         }
         Ok(text)

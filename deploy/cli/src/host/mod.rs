@@ -72,7 +72,7 @@ impl LocalNode {
             "this command acts on one machine, not through the admin API: run it there, without --admin-url or --cluster"
         );
         let [path, _] = config_files(location, &connection.instance)?;
-        let config = StorageConfig::load(&path).map_err(|error| match std::fs::read(&path).map_err(|error| error.kind()) {
+        let config = StorageConfig::load(&path).map_err(|error| match hayloft_common::text::read_file(&path).map_err(|error| error.kind()) {
             Err(ErrorKind::PermissionDenied) => anyhow!("cannot read {}: permission denied. Run this command with sudo", path.display()),
             Err(ErrorKind::NotFound) => anyhow!(
                 "cannot find {}. Run this command on a storage node's machine; if its configuration is elsewhere, add --config or --dir",
@@ -190,7 +190,7 @@ fn node_without_gateway(location: &ConfigLocation, connection: &Connection) -> O
 
 /// The package installs a default gateway configuration on every machine, so an unedited file counts only if it loads and `node` uses `rpc_secret`.
 fn is_gateway_set_up(config: &Path, node: &StorageConfig) -> bool {
-    match std::fs::read_to_string(config) {
+    match hayloft_common::text::read_file(config) {
         Ok(text) => {
             text != PACKAGED_GATEWAY || node.rpc_secret().is_some() && GatewayConfig::load(config).is_ok()
         }

@@ -66,7 +66,8 @@ impl HttpClient {
             None => Client::new(env.clone()),
             Some(path) => {
                 let unusable = |reason| SetupError::CaCert { path: path.to_owned(), reason };
-                let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+                let pem = hayloft_common::text::read_bytes(path, hayloft_common::text::MAX_BYTES)
+                    .map_err(|error| unusable(error.to_string()))?;
                 Client::also_trusting(env.clone(), &pem).map_err(|error| unusable(error.reason))?
             }
         };

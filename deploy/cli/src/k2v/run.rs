@@ -105,7 +105,8 @@ pub async fn run(
 /// A file's content, or standard input's.
 fn input(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
     let data = if let Some(path) = file {
-        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?
+        hayloft_common::text::read_bytes(path, MAX_INPUT)
+            .with_context(|| format!("cannot read {}", path.display()))?
     } else {
         let mut data = Vec::new();
         let stdin = std::io::stdin().lock();

@@ -123,7 +123,7 @@ pub async fn run(
 }
 
 fn load_cursor(path: &Path) -> anyhow::Result<Option<String>> {
-    let text = match std::fs::read_to_string(path) {
+    let text = match hayloft_common::text::read_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };

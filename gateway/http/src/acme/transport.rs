@@ -49,7 +49,7 @@ impl Transport {
             Some(path) => {
                 let invalid = |reason| AcmeError::Config { key: "acme_ca_file", reason };
                 let read = move || {
-                    std::fs::read_to_string(&path)
+                    hayloft_common::text::read_file(&path)
                         .map_err(|error| format!("cannot read {}: {error}", path.display()))
                 };
                 let pem = env.run_blocking(read).await?.map_err(invalid)?;

@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Far above the size of a full roster. It ends the reading of a wrong file.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+
 /// The last known addresses of storage nodes. They are only hints: a peer is always verified by its key.
 pub type Addresses = BTreeMap<NodeId, Vec<String>>;
 
@@ -67,7 +70,7 @@ impl SavedRoster {
 
     /// `None` if there is no such file. Blocks on file I/O.
     pub fn load(path: &Path) -> Result<Option<Self>, RosterFileError> {
-        match std::fs::read(path) {
+        match hayloft_common::text::read_bytes(path, MAX_FILE_BYTES) {
             Ok(bytes) => Self::decode(&bytes)
                 .map(Some)
                 .map_err(|reason| RosterFileError::Invalid { path: path.into(), reason }),

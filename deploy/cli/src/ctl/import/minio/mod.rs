@@ -12,6 +12,7 @@ mod settings;
 use super::plan::{ANY_PRINCIPAL, Bucket, Key, Plan, Reader};
 use access::Layers;
 use anyhow::Context as _;
+use hayloft_common::text;
 use hayloft_proto::admin::Quotas;
 use policy::{ParseError, Rule, Subject};
 use serde::Deserialize;
@@ -84,10 +85,13 @@ struct Quota {
     size: u64,
 }
 
+/// The size limit of an exported file. One file lists all users.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+
 /// Reads an exported file. Returns `None` if it does not exist.
 fn read_text(path: &Path) -> anyhow::Result<Option<String>> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').to_owned())),
+    match text::read_bytes(path, MAX_FILE_BYTES).and_then(text::to_text) {
+        Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
