@@ -3,7 +3,6 @@
 //! It trusts only what S3 specifies: an object is missing if the error code says so, and a listing ends when `IsTruncated` says so.
 //! Anything else that is not a success is an error.
 
-mod history;
 mod listing;
 mod multipart;
 mod optional;
@@ -182,20 +181,6 @@ impl S3Bucket {
         if reply.is_missing() { Ok(None) } else { Err(self.http.refusal(reply)) }
     }
 
-    /// See [`history::History::observe`].
-    fn observe(&self, key: &str, etag: &str) -> bool {
-        self.http.is_replica && self.http.behavior.lock().history.observe(key, etag)
-    }
-
-    fn observed_head(&self, key: &str, headers: &HeaderMap) -> Result<RemoteHead, DomainError> {
-        let (copy, _) = reply::head(headers)?;
-        self.observe(
-            key,
-            source_etag(copy.head.metadata().header(SOURCE), copy.md5).unwrap_or(&copy.head.version.etag),
-        );
-        Ok(copy)
-    }
-
     /// The response headers of an object.
     async fn headers(&self, key: &str, version: Option<&str>) -> Result<Option<HeaderMap>, DomainError> {
         let query = query(None, version);
@@ -284,7 +269,7 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError> {
-        self.headers(key, version).await?.map(|headers| self.observed_head(key, &headers)).transpose()
+        self.headers(key, version).await?.map(|headers| Ok(reply::head(&headers)?.0)).transpose()
     }
 
     async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError> {
@@ -299,7 +284,7 @@ impl RemoteBucket for S3Bucket {
 
     async fn peek(&self, key: &str) -> Result<Option<RemoteHead>, DomainError> {
         match self.request_object(Call::head(key)).await? {
-            Ok(response) => self.observed_head(key, response.headers()).map(Some),
+            Ok(response) => Ok(Some(reply::head(response.headers())?.0)),
             Err(reply) if reply.status == StatusCode::NOT_FOUND => Ok(None),
             Err(reply) if reply.status == StatusCode::BAD_REQUEST => self.head(key, None).await,
             Err(reply) => self.missing(key, &reply),
@@ -482,7 +467,6 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn delete(&self, key: &str) -> Result<(), DomainError> {
-        self.observe(key, "");
         self.remove(key, &[]).await
     }
 

@@ -1,6 +1,5 @@
 //! Prepares an object for upload to another S3 store: splits it into parts, and computes the checksums and request headers.
 
-use super::history::WRITTEN;
 use super::rewritten::{METADATA, SENT_AS_UTF8};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -13,6 +12,11 @@ use std::ops::Range;
 
 /// Metadata on an exported object whose remote ETag differs from the local one: `MD5:ETAG`.
 pub const SOURCE: &str = "x-amz-meta-hayloft-source";
+/// Metadata on every replicated copy: the stamp of its write, in microseconds.
+///
+/// After the writes A, B, A and a restore of the metadata to B, nothing else tells a copy of the second A from a slow upload of the first.
+/// The sender cannot know which writes repeat earlier contents, so it stamps them all.
+pub(super) const WRITTEN: &str = "x-amz-meta-hayloft-written";
 /// The metadata that Hayloft adds to copies. It is neither compared nor passed on.
 pub(crate) const MARKS: [&str; 3] = [SOURCE, SENT_AS_UTF8, WRITTEN];
 

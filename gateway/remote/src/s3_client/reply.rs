@@ -1,6 +1,6 @@
 //! Parses the response headers and XML documents of other S3 stores. Does no I/O.
 
-use super::history::WRITTEN;
+use super::prepared::WRITTEN;
 use super::rewritten::as_uploaded;
 use hayloft_common::date::read_iso;
 use hayloft_common::id::VersionId;

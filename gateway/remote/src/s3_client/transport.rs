@@ -1,6 +1,5 @@
 //! Requests to one bucket of another store: addressing, signatures, retries, rate limits and region redirects.
 
-use super::history::History;
 use super::reply;
 use super::support::Support;
 use futures::StreamExt as _;
@@ -208,7 +207,6 @@ pub(super) struct RemoteBehavior {
     pub(super) has_nonstandard_multipart_etags: bool,
     pub(super) acls: Option<Acls>,
     pub(super) support: Support,
-    pub(super) history: History,
     /// The end of the pause that the store requested, and its error message.
     pause: Option<(Instant, String)>,
 }

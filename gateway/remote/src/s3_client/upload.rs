@@ -1,10 +1,9 @@
 //! Uploads to another store, with checksums. Large and multipart objects are sent in parts. Each copy can later be matched to its source.
 
-use super::history::WRITTEN;
 use super::multipart::{Completion, Multipart};
 use super::optional::CHECKSUM;
 use super::prepared::{
-    Part, Prepared, SOURCE, are_uniform, equal_parts, not_comparable, original_parts, source_etag,
+    Part, Prepared, SOURCE, WRITTEN, are_uniform, equal_parts, not_comparable, original_parts, source_etag,
 };
 use super::rewritten::{METADATA, SENT_AS_UTF8};
 use super::transport::{Call, Pairs, Reply};
@@ -38,7 +37,7 @@ impl S3Bucket {
     ) -> Result<Attributes, DomainError> {
         let (multipart, version) =
             (Multipart { store: self, key, head: object.head, journal }, &object.head.version);
-        let added = self.added_headers(key, object.head);
+        let added = self.added_headers(object.head);
         if let Some(ranges) = original_parts(version) {
             let (is_uniform, unfinished) = (are_uniform(&ranges), multipart.unfinished().await?);
             // Resume an interrupted upload with the same part boundaries.
@@ -66,10 +65,10 @@ impl S3Bucket {
     }
 
     /// The target's encryption and storage class, and the marks that the object needs and has space for.
-    fn added_headers(&self, key: &str, head: &ObjectHead) -> Vec<(&'static str, String)> {
+    fn added_headers(&self, head: &ObjectHead) -> Vec<(&'static str, String)> {
         let own = || head.metadata().headers().filter(|(name, _)| name.starts_with(METADATA));
         let marks = [
-            self.observe(key, &head.version.etag).then(|| (WRITTEN, head.stamp.micros.to_string())),
+            self.http.is_replica.then(|| (WRITTEN, head.stamp.micros.to_string())),
             own().any(|(_, value)| !value.is_ascii()).then(|| (SENT_AS_UTF8, "1".to_owned())),
         ];
         let has_space = own().map(|(name, value)| name.len() + value.len()).sum::<usize>() + MARK_BYTES

@@ -4,8 +4,10 @@
 //! restored machine does not know that it was restored. So the copy stays unless there is evidence that a client superseded it:
 //!
 //! 1. An event happened while this worker ran, and its result is the key's current local state.
-//! 2. The copy has the `ETag` of an earlier local write, which a later change has replaced, and no stamp of a still later one.
+//! 2. The copy has the `ETag` of an earlier local write, which a later change has replaced.
 //! 3. A client's change is dated after the copy's upload. Only this depends on clocks.
+//!
+//! Rules 2 and 3 never apply to a copy whose stamp is later than the key's local state, because the cluster has lost that write.
 //!
 //! An event from before the worker started is a *replay*. It may come from restored metadata, so it never satisfies rule 1.
 
@@ -36,9 +38,10 @@ pub(super) struct Evidence {
     removed_current_null: Option<(u64, EventTime)>,
     /// `ETag`s that the key has had.
     etags: BTreeMap<String, Stamp>,
+    has_deletion: bool,
     pub(super) has_new_tags: bool,
     pub(super) has_replay: bool,
-    /// The stamp that the copy carries if the key has returned to earlier contents, in microseconds, or 0.
+    /// The stamp that the copy carries, in microseconds, or 0 if it has none.
     copy_micros: u64,
 }
 
@@ -68,7 +71,7 @@ impl Evidence {
             (ChangeKind::Import, _) => {}
             (ChangeKind::Metadata, _) => evidence.has_new_tags = true,
             (ChangeKind::Delete, None) | (ChangeKind::DeleteMarker, _) => {
-                evidence.last = Some((event.stamp, None, time));
+                (evidence.last, evidence.has_deletion) = (Some((event.stamp, None, time)), true);
             }
             // A lifecycle rule deletes only versions that are not the current object.
             (ChangeKind::Delete, _) if event.cause.operation == Cause::LIFECYCLE => {}
@@ -89,6 +92,7 @@ impl Evidence {
         self.removed = self.removed.max(other.removed);
         self.removed_current_null = self.removed_current_null.max(other.removed_current_null);
         self.etags.extend(other.etags);
+        self.has_deletion |= other.has_deletion;
         self.has_new_tags |= other.has_new_tags;
         self.has_replay |= other.has_replay;
     }
@@ -102,6 +106,12 @@ impl Evidence {
         // A deletion's tombstone may be gone already.
         let latest = local_key.stamp.max(self.last.as_ref().map(|(stamp, ..)| *stamp));
         latest.is_some_and(|stamp| self.copy_micros > stamp.micros)
+    }
+
+    /// The stamp of the last write, if it has this `ETag` and the key was in another state before it.
+    pub(super) fn changed_to(&self, etag: &str) -> Option<Stamp> {
+        let (stamp, last, _) = self.last.as_ref()?;
+        (last.as_deref() == Some(etag) && (self.has_deletion || self.etags.len() > 1)).then_some(*stamp)
     }
 
     pub(super) fn add_etag(&mut self, etag: &str, stamp: Stamp) {

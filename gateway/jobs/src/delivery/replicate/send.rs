@@ -268,12 +268,34 @@ impl Replica {
             {
                 copier.send(key, head).await?
             }
+            Some(head) if self.has_outdated_stamp(key, head, evidence).await? => {
+                copier.send(key, head).await?
+            }
             Some(head) if matches_live_event || head.verified_key().is_err() => {
                 copier.update(key, head).await?
             }
             Some(head) => return self.update_if_outdated(key, head, evidence).await,
         };
         Ok(Some(update))
+    }
+
+    /// Whether the copy equals `head` only because the key has returned to earlier contents. It must be sent again: with the stamp of the
+    /// earlier write, it would be replaced if restored metadata replayed the change in between.
+    async fn has_outdated_stamp(
+        &self,
+        key: &str,
+        head: &ObjectHead,
+        evidence: &Evidence,
+    ) -> Result<bool, DomainError> {
+        let Some(written) = evidence.changed_to(&head.version.etag).filter(|_| head.verified_key().is_ok())
+        else {
+            return Ok(false);
+        };
+        let copy = self.copier.remote.peek(key).await?;
+        let Some(copy) = copy.filter(|copy| copy.head.stamp.micros < written.micros) else {
+            return Ok(false);
+        };
+        Ok(matches!(self.copier.difference(key, head, &copy).await?, None | Some(Difference::NotKept(_))))
     }
 
     /// As [`Replica::update`], for an object that matches no event seen while this worker ran.
@@ -294,6 +316,7 @@ impl Replica {
                 self.is_superseded(key, Some(local_object), remote_object, &evidence.with_copy(&copy.head))
                     .await?
             }
+            Some(Difference::Tags) if copy.head.stamp.micros > local_object.stamp.micros => false,
             // Tags have no timestamp of their own, so use the timestamp of the object's row.
             Some(Difference::Tags) => {
                 evidence.has_new_tags || remote_object.modified_ms <= local_object.stamp.micros / 1000

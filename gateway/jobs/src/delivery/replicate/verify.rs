@@ -153,7 +153,12 @@ impl Verifier {
     ) -> Result<Verdict, DomainError> {
         let is_older = self
             .replica
-            .is_superseded(key, Some(local_object), &remote_object.head.version, &Evidence::default())
+            .is_superseded(
+                key,
+                Some(local_object),
+                &remote_object.head.version,
+                &Evidence::default().with_copy(&remote_object.head),
+            )
             .await?;
         Ok(if is_older { Verdict::Different(detail) } else { Verdict::Newer(detail) })
     }
