@@ -1,6 +1,7 @@
 """Losing blocks, metadata or a whole cluster: the replica keeps its objects, and gives them back."""
 
 import datetime
+import hashlib
 import os
 import pathlib
 import shutil
@@ -13,11 +14,12 @@ import manual_pages
 import pytest
 import shares
 from conftest import BIN, ROOT, Cluster, wait_for
-from feeds import add_store, subscriber
+from feeds import add_store, secret_file, subscriber
 from hostile_store import error
 from old_stores import STORES, Minio
 from shares import eventually, put, put_in_parts
 from strict_store import StrictStore
+from test_admin import call
 from test_lost_blocks import command, corrupt
 from test_replication import etags, wait_until_in_step
 from test_rolling import programs_of
@@ -83,6 +85,44 @@ def test_one_command_repairs_lost_versions_in_place(own_cluster: Cluster, store:
     wait_for(lambda: shares.health(cluster)["status"] == "healthy")
 
 
+def test_only_the_owner_puts_unchecked_bytes_into_a_locked_version(own_cluster: Cluster, store: Any) -> None:
+    cluster, theirs = shares.start(own_cluster, **ONE_NODE), store.client()
+    s3, real, name = cluster.client(), os.urandom(SIZE), {"Bucket": "dev", "Key": "ledger"}
+    # The ETag of a multipart object checks nothing after a migration.
+    remote = {"Bucket": "scans-copy", "Key": "ledger"}
+    upload = {**remote, "UploadId": theirs.create_multipart_upload(**remote)["UploadId"]}
+    part = {"PartNumber": 1, "ETag": theirs.upload_part(**upload, PartNumber=1, Body=real)["ETag"]}
+    etag = theirs.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})["ETag"].strip('"')
+    cluster.ctl("bucket", "versioning", "dev", "on")
+    s3.put_object_lock_configuration(Bucket="dev", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    address = ["--url", store.s3["endpoints"][0], "--key", store.s3["access_key"], "--remote-bucket", "scans-copy"]
+    cluster.ctl(
+        "bucket", "origin", "set", "dev", *address, "--secret-file", secret_file(cluster.dir, store.s3["secret_key"])
+    )
+    wait_for(lambda: cluster.ctl("bucket", "origin", "status", "dev")["filled"])
+    cluster.ctl("bucket", "origin", "remove", "dev", "--yes")
+    s3.put_object_legal_hold(**name, LegalHold={"Status": "ON"})
+    add_store(cluster, "offsite", store, cluster.dir, "--all-buckets")
+    cluster.ctl("bucket", "replicate", "dev", "--to", "offsite/scans-copy", "--prefix", "none/")
+
+    def offer(body: bytes) -> None:
+        theirs.put_object(**remote, Body=body, Metadata={"hayloft-source": f"{hashlib.md5(body).hexdigest()}:{etag}"})
+
+    offer(os.urandom(SIZE))
+    version = s3.head_object(**name)["VersionId"]
+    request = {"bucketId": cluster.ctl("bucket", "info", "dev")["id"], "key": "ledger", "version": version}
+    assert call(cluster, "RepairObject", request)[1]["code"] == "VersionIsReadable"
+    assert s3.get_object(**name)["Body"].read() == real
+    lose_all_blocks(cluster)
+    for query in ("", f"?consent={'0' * 144}"):
+        assert call(cluster, f"RepairObject{query}", request)[1]["code"] == "NeedsRecoveryKey"
+    assert "--recovery-key-file" in command(cluster, "bucket", "repair", code=1)
+    offer(real)
+    assert cluster.ctl("bucket", "repair", "--recovery-key-file", str(cluster.recovery_key))["bytes"] == SIZE
+    assert s3.get_object(**name, VersionId=version)["Body"].read() == real
+    assert f"version {version}, signed by the owner" in command(cluster, "events")
+
+
 @pytest.mark.parametrize("loss", ["purge", "rollback"])
 def test_a_loss_never_reaches_the_replica(own_cluster: Cluster, store: Any, loss: str) -> None:
     cluster = own_cluster
@@ -122,7 +162,8 @@ def test_a_loss_never_reaches_the_replica(own_cluster: Cluster, store: Any, loss
 
 
 @pytest.mark.parametrize("between", ["overwritten", "deleted"])
-def test_a_rollback_keeps_a_copy_that_returned_to_earlier_bytes(own_cluster: Cluster, between: str) -> None:
+@pytest.mark.parametrize("change", ["sent", "never sent"])
+def test_a_rollback_keeps_a_copy_that_returned_to_earlier_bytes(own_cluster: Cluster, between: str, change: str) -> None:
     cluster, store, name = shares.start(own_cluster, **ONE_NODE), StrictStore(), {"Bucket": "dev", "Key": "state"}
     s3, (node,) = cluster.client(), shares.members(cluster)
     s3.put_object(**name, Body=b"A")
@@ -133,10 +174,16 @@ def test_a_rollback_keeps_a_copy_that_returned_to_earlier_bytes(own_cluster: Clu
     s3.delete_object(**name) if between == "deleted" else s3.put_object(**name, Body=b"B")
     cluster.stop()
     shutil.copytree(node["dir"], cluster.dir / "image", ignore=shutil.ignore_patterns("*.sock"))
-    store.intercept = lambda _: None
-    s3 = cluster.start().client()
-    wait_for(lambda: etags(store.client(), "photos") == etags(s3, "dev"))
-    s3.put_object(**name, Body=b"A")
+    if change == "sent":
+        store.intercept = lambda _: None
+        wait_until_in_step(cluster.start(), "dev")
+        cluster.stop()
+    # A gateway that has just started knows nothing of the key's earlier contents.
+    cluster.start().client().put_object(**name, Body=b"A")
+    if change == "never sent":
+        cluster.stop()
+        store.intercept = lambda _: None
+        cluster.start()
     wait_until_in_step(cluster, "dev")
     cluster.stop()
     shutil.rmtree(node["dir"])

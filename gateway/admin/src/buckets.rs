@@ -99,6 +99,7 @@ impl Admin {
             _ => return Err(AdminError::bad_request("give one of `id`, `globalAlias` and `search`")),
         };
         let mut info = self.bucket_to_api(id).await?;
+        call.record_bucket_named(id, info.global_aliases.first());
         if call.flag("access") {
             info.access = Some(self.bucket_access(id).await?);
         }
@@ -184,7 +185,8 @@ impl Admin {
         })
     }
 
-    pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
+    pub(super) async fn create_bucket(&self, call: &Call) -> AdminResult<BucketInfo> {
+        let request: CreateBucket = call.json()?;
         let local = request
             .local_alias
             .map(|local| (KeyId(local.access_key_id), local.alias, permissions_from_api(local.allow)));
@@ -198,47 +200,54 @@ impl Admin {
             index_shards: request.index_shards,
         };
         let row = self.gateway.control.create_bucket(new).await?;
+        call.record_bucket(&row);
+        call.record_begun();
         self.bucket_to_api(row.id).await
     }
 
-    pub(super) async fn update_bucket(&self, id: &str, request: UpdateBucket) -> AdminResult<BucketInfo> {
-        let id = bucket_id(id)?;
+    pub(super) async fn update_bucket(&self, call: &Call) -> AdminResult<BucketInfo> {
+        let (id, request): (_, UpdateBucket) = (call.required_param("id")?, call.json()?);
+        let id = self.resolve_bucket(call, bucket_id(id)?).await?.id();
         let UpdateBucket { website_access, cors_rules, lifecycle_rules, .. } = &request;
         if let Some(access) = website_access {
-            self.set_website(id, access).await?;
+            self.set_website(call, id, access).await?;
         }
         for (setting, field, rules) in
             [("cors", "CORSRule", cors_rules), ("lifecycle", "Rule", lifecycle_rules)]
         {
             match rules.as_deref() {
                 None => {}
-                Some([]) => self.set_setting(id, setting, &Value::Null).await?,
-                Some(rules) => self.set_setting(id, setting, &json!({ field: rules })).await?,
+                Some([]) => self.set_setting(call, id, setting, &Value::Null).await?,
+                Some(rules) => self.set_setting(call, id, setting, &json!({ field: rules })).await?,
             }
         }
         if let Some(Quotas { max_size, max_objects }) = request.quotas {
             let quotas = schema::Quotas { max_bytes: max_size, max_objects };
             self.gateway.control.set_quotas(id, quotas).await?;
+            call.record_begun();
         }
         if let Some(on) = request.monotonic_reads {
             self.gateway.control.set_monotonic_reads(id, on).await?;
+            call.record_begun();
         }
         if let Some(on) = request.offline_reads {
             self.gateway.control.set_offline_reads(id, on).await?;
+            call.record_begun();
         }
         if let Some(SetStorageClass { default, convert_existing }) = request.storage_class {
             self.gateway.control.set_default_class(id, default, convert_existing).await?;
+            call.record_begun();
             // Waits for all gateways to see the setting, so that every upload after the response has the new class.
             tokio::time::sleep(CONTROL_PROPAGATION).await;
         }
         for (name, value) in &request.settings {
-            self.set_setting(id, name, value).await?;
+            self.set_setting(call, id, name, value).await?;
         }
         self.bucket_to_api(id).await
     }
 
     /// Sets a setting, given as JSON (stored format or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
-    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
+    async fn set_setting(&self, call: &Call, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
             // An unknown setting is never set, so there is nothing to delete.
@@ -261,6 +270,7 @@ impl Admin {
             }
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
+        call.record_begun();
         if kind.number == Versioning::NUMBER {
             // Waits for all gateways to see the setting, so that every write after the response is versioned.
             tokio::time::sleep(CONTROL_PROPAGATION).await;
@@ -271,7 +281,7 @@ impl Admin {
     }
 
     /// Enables or disables website hosting, together with public read access.
-    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
+    async fn set_website(&self, call: &Call, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(id).await?;
         let current = self.bucket_to_api(id).await?;
         let name = row.names().into_iter().next();
@@ -300,10 +310,10 @@ impl Admin {
         let policy = policy::publish(policy::WEBSITE, old, &name, public_grant)
             .map_err(|e| AdminError::bad_request(format!("the bucket's policy cannot be read: {e}")))?;
         if website.as_ref() != current.settings.get("website") {
-            self.set_setting(id, "website", &website.unwrap_or_default()).await?;
+            self.set_setting(call, id, "website", &website.unwrap_or_default()).await?;
         }
         if policy.as_ref() != old {
-            self.set_setting(id, "policy", &policy.unwrap_or_default()).await?;
+            self.set_setting(call, id, "policy", &policy.unwrap_or_default()).await?;
         }
         Ok(())
     }
@@ -311,6 +321,7 @@ impl Admin {
     /// First makes sure that a recovery point has the bucket's names and settings. The deletion does not depend on that.
     pub(super) async fn delete_bucket(&self, call: &Call) -> AdminResult<Option<DeletedBucket>> {
         let row = self.gateway.control.bucket_row(bucket_id(call.required_param("id")?)?).await?;
+        call.record_bucket(&row);
         let bucket = Bucket { name: data::bucket_name(&row), row };
         // A point would retain the objects that the operator deletes next.
         self.gateway.objects.check_empty(&bucket).await?;
@@ -323,6 +334,7 @@ impl Admin {
         let unchanged_ms = self.monitor.now_ms().saturating_sub(changed_ms);
         let point =
             ensure_point(self.membership.cluster(), EnsurePoint::BeforeBucketDeletion { unchanged_ms }).await;
+        call.record_details(self.undelivered_events(bucket.id()).await);
         self.gateway.overlay.delete_bucket(&bucket).await?;
         Ok(call.flag("extended").then(|| DeletedBucket {
             warning: point.as_ref().err().map(ToString::to_string),
@@ -330,43 +342,61 @@ impl Admin {
         }))
     }
 
-    pub(super) async fn add_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
-        let id = request.bucket_id;
+    /// Describes the events that deleting the bucket may drop. Empty if there are none, or if the feed cannot be read.
+    async fn undelivered_events(&self, id: BucketId) -> Vec<String> {
+        let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
+        let waiting = subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
+            let qualifier = if subscriber.backlog_capped { "more than " } else { "" };
+            format!(
+                "{qualifier}{} events were still waiting for the target \"{}\"",
+                subscriber.backlog, subscriber.target
+            )
+        });
+        waiting.collect()
+    }
+
+    pub(super) async fn add_alias(&self, call: &Call) -> AdminResult<BucketInfo> {
+        let request: BucketAlias = call.json()?;
+        let id = self.resolve_bucket(call, request.bucket_id).await?.id();
         match request.alias {
             Alias::Global { global_alias } => {
                 self.gateway.control.add_global_alias(id, &global_alias).await?;
             }
             Alias::Local { access_key_id, local_alias } => {
-                self.gateway.control.add_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
+                let key = self.resolve_key(call, &access_key_id).await?;
+                self.gateway.control.add_local_alias(id, &key.id, &local_alias).await?;
             }
         }
+        call.record_begun();
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn remove_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
-        let id = request.bucket_id;
+    pub(super) async fn remove_alias(&self, call: &Call) -> AdminResult<BucketInfo> {
+        let request: BucketAlias = call.json()?;
+        let id = self.resolve_bucket(call, request.bucket_id).await?.id();
         match request.alias {
             Alias::Global { global_alias } => {
                 self.gateway.control.remove_global_alias(id, &global_alias).await?;
             }
             Alias::Local { access_key_id, local_alias } => {
-                self.gateway.control.remove_local_alias(id, &KeyId(access_key_id), &local_alias).await?;
+                let key = self.resolve_key(call, &access_key_id).await?;
+                self.gateway.control.remove_local_alias(id, &key.id, &local_alias).await?;
             }
         }
+        call.record_begun();
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn change_permissions(
-        &self,
-        request: BucketKeyPermissions,
-        grant: bool,
-    ) -> AdminResult<BucketInfo> {
-        let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
+    pub(super) async fn change_permissions(&self, call: &Call, grant: bool) -> AdminResult<BucketInfo> {
+        let request: BucketKeyPermissions = call.json()?;
+        let key = self.resolve_key(call, &request.access_key_id).await?.id;
+        let id = self.resolve_bucket(call, request.bucket_id).await?.id();
         if grant {
             self.gateway.control.allow(id, &key, permissions_from_api(request.permissions)).await?;
         } else {
             self.gateway.control.deny(id, &key, permissions_from_api(request.permissions)).await?;
         }
+        call.record_begun();
         self.bucket_to_api(id).await
     }
 }

@@ -1,74 +1,30 @@
-//! Describes a call of the admin API for the event log, as a sentence whose subject is the caller.
+//! Describes what a call of the admin API did for the event log, as a sentence whose subject is the caller.
 //!
 //! Only explicitly selected request fields are logged, which keeps secrets out of the log.
 
+use super::action::{Action, short, shorten};
 use super::{Admin, Call};
 use hayloft_common::config::size::{human_duration, human_size};
-use hayloft_common::id::BucketId;
-use hayloft_common::schema::KeyId;
-use hayloft_common::schema::setting::{Destination, Webhook};
-use hayloft_gateway_data::bucket_name;
-use hayloft_gateway_http::body::ResponseBody;
-use hayloft_proto::admin::{Endpoint, ExportObjects, ExportedObjects, PerNode, RestoreObjects};
-use http::Response;
-use serde::de::IgnoredAny;
+use hayloft_common::schema::setting::{Destination, Kind, Webhook};
+use hayloft_proto::admin::Endpoint;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Longest description, in characters.
-const MAX_DESCRIPTION_CHARS: usize = 250;
+/// The longest description. It fits a scope of all endpoints.
+const MAX_DESCRIPTION_CHARS: usize = 3000;
 /// The maximum number of a target's buckets listed in a description.
-const MAX_NAMED_BUCKETS: usize = 5;
-
-/// Endpoints that change nothing, although some are POST.
-pub(crate) fn is_read_only(endpoint: Endpoint) -> bool {
-    use Endpoint as E;
-    endpoint.method() == "GET"
-        || [
-            E::PreviewClusterLayoutChanges,
-            E::PlanCluster,
-            E::ConnectClusterNodes,
-            E::ListWorkers,
-            E::GetWorkerInfo,
-            E::GetWorkerVariable,
-            E::GetBlockInfo,
-            E::VerifyBucketOrigin,
-            E::VerifyReplica,
-        ]
-        .contains(&endpoint)
-}
-
-/// Whether the call is a dry run. Endpoints that ignore `dryRun` still make their change, so they must be logged.
-fn is_dry_run(endpoint: Endpoint, body: &Value) -> bool {
-    use Endpoint as E;
-    body["dryRun"] == true
-        && matches!(
-            endpoint,
-            E::RestoreObjects
-                | E::SetBucketOrigin
-                | E::ExportObjects
-                | E::CreateInvitation
-                | E::RemoveMachine
-        )
-}
-
-/// Whether a command repeats this call for as long as it runs: `bucket export --follow` and `bucket restore`.
-pub(super) fn is_continuation(endpoint: Endpoint, call: &Call) -> bool {
-    match endpoint {
-        Endpoint::ExportObjects => {
-            call.json().is_ok_and(|request: ExportObjects| request.changes_after.is_some())
-        }
-        Endpoint::RestoreObjects => call.json().is_ok_and(|request: RestoreObjects| request.after.is_some()),
-        _ => false,
-    }
-}
+pub(super) const MAX_NAMED_BUCKETS: usize = 5;
 
 /// A field as plain text; empty if it is missing.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(", "),
+        Value::String(text) => short(text),
+        Value::Array(items) => {
+            let mut seen = BTreeSet::new();
+            items.iter().map(text).filter(|item| seen.insert(item.clone())).collect::<Vec<_>>().join(", ")
+        }
         other => other.to_string(),
     }
 }
@@ -100,19 +56,23 @@ fn credential_details(body: &Value, is_update: bool) -> String {
         with_affixes("scope ", &body["scope"], ""),
         with_affixes("expires ", &body["expiration"], ""),
         text_if(&body["neverExpires"], "never expires"),
-        text_if(&body["allow"]["createBucket"], "may create buckets"),
-        text_if(&body["deny"]["createBucket"], "may not create buckets"),
+        // In an update, `deny` takes precedence. A new key ignores it.
+        if is_update && body["deny"]["createBucket"] == true {
+            "may not create buckets".to_owned()
+        } else {
+            text_if(&body["allow"]["createBucket"], "may create buckets")
+        },
     ])
 }
 
-fn describe_restore(bucket: &str, body: &Value) -> String {
-    let options = [
-        with_affixes("into the bucket ", &body["toBucketId"], ""),
+fn restore_details(action: &Action) -> String {
+    let body = &action.request;
+    details([
+        action.destination.as_ref().map(|name| format!("into the bucket \"{name}\"")).unwrap_or_default(),
         text_if(&body["exact"], "newer objects deleted"),
         with_affixes("only under ", &body["prefix"], ""),
         with_affixes("only ", &body["key"], ""),
-    ];
-    format!("restored {bucket} to {}{}", text(&body["at"]), details(options))
+    ])
 }
 
 fn bucket_details(body: &Value) -> String {
@@ -130,13 +90,16 @@ fn bucket_details(body: &Value) -> String {
             body["quotas"]["maxObjects"].as_u64().map_or("none".to_owned(), |limit| limit.to_string());
         format!("size limit {size}, object limit {objects}")
     });
-    let settings = body["settings"].as_object().into_iter().flatten().map(|(name, value)| {
-        match (value, value["Status"].as_str()) {
+    let settings = body["settings"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| Kind::named(name).is_some())
+        .map(|(name, value)| match (value, value["Status"].as_str()) {
             (Value::Null, _) => format!("{name} removed"),
-            (_, Some(status)) => format!("{name} {}", status.to_lowercase()),
+            (_, Some(status)) => format!("{name} {}", short(status).to_lowercase()),
             (_, None) => format!("{name} set"),
-        }
-    });
+        });
     let class = body["storageClass"]["default"].as_str().map(|class| {
         let converts = body["storageClass"]["convertExisting"] == true;
         format!("storage class {class}{}", if converts { " for new and existing objects" } else { "" })
@@ -156,7 +119,10 @@ fn bucket_details(body: &Value) -> String {
 /// Describes a target's settings without its secrets. `buckets` are the names of the first few buckets in the request.
 fn target_details(body: &Value, buckets: &[String]) -> String {
     let address = |kind: &str, url: &Value| {
-        let destination = Destination::Webhook(Webhook { url: text(url), ..Webhook::default() });
+        let destination = Destination::Webhook(Webhook {
+            url: url.as_str().unwrap_or_default().to_owned(),
+            ..Webhook::default()
+        });
         url.is_string().then(|| format!("{kind} {}", destination.address()))
     };
     let switch =
@@ -164,7 +130,7 @@ fn target_details(body: &Value, buckets: &[String]) -> String {
     let secret = |name: &str, value: &Value| {
         value.as_str().map(|value| format!("{name} {}", if value.is_empty() { "removed" } else { "set" }))
     };
-    let listed = body["buckets"].as_array().map(|all| match all.len() - buckets.len() {
+    let listed = body["buckets"].as_array().map(|all| match all.len().saturating_sub(buckets.len()) {
         0 if buckets.is_empty() => "no buckets listed".to_owned(),
         0 => format!("buckets {}", buckets.join(" ")),
         omitted => format!("buckets {} and {omitted} more", buckets.join(" ")),
@@ -196,201 +162,133 @@ fn skipped_events(body: &Value) -> String {
     format!("{selection} for the target{}", quoted(&body["target"]))
 }
 
-fn rights(body: &Value) -> String {
+fn rights(permissions: &Value) -> String {
     let named: Vec<_> =
-        ["read", "write", "owner"].into_iter().filter(|name| body["permissions"][name] == true).collect();
+        ["read", "write", "owner"].into_iter().filter(|name| permissions[name] == true).collect();
     if named.is_empty() { "no rights".to_owned() } else { format!("{} access", named.join(", ")) }
 }
 
-fn shorten(text: String) -> String {
-    if text.chars().count() > MAX_DESCRIPTION_CHARS {
-        text.chars().take(MAX_DESCRIPTION_CHARS - 1).chain(['…']).collect()
-    } else {
-        text
+/// Such as ` (1 deleted, 3 restored)`.
+fn counts(action: &Action) -> String {
+    // With counts, the calls of one command would not be equal, and each would be listed.
+    if action.counts.is_empty() || action.follows_changes() {
+        return String::new();
     }
+    let changed = action.counts.iter().filter(|(_, count)| **count > 0);
+    let parts: Vec<_> = changed.map(|(name, count)| format!("{count} {name}")).collect();
+    if parts.is_empty() { " (no changes)".to_owned() } else { format!(" ({})", parts.join(", ")) }
+}
+
+fn new_bucket(body: &Value) -> String {
+    let local = &body["localAlias"];
+    let owner = with_affixes(" of the access key ", &local["accessKeyId"], "");
+    let alias = local
+        .is_object()
+        .then(|| format!("local alias{}{owner}, {}", quoted(&local["alias"]), rights(&local["allow"])));
+    format!(
+        "created the bucket{}{}",
+        quoted(body.get("globalAlias").unwrap_or(&local["alias"])),
+        details(alias)
+    )
+}
+
+fn target_change(verb: &str, call: &Call, action: &Action) -> String {
+    let force = if call.flag("force") { ", with force" } else { "" };
+    let name = short(call.query.get("name").unwrap_or_default());
+    format!("{verb} the target \"{name}\"{force}{}", target_details(&action.request, &action.details))
+}
+
+fn bucket_change(endpoint: Endpoint, action: &Action) -> Option<String> {
+    use Endpoint as E;
+    let (bucket, body) = (action.bucket.as_ref()?, &action.request);
+    let subject = action.subject.as_deref().unwrap_or_default();
+    let alias = match body.get("localAlias") {
+        Some(name) => format!("the local alias{} of {subject}", quoted(name)),
+        None => format!("the alias{}", quoted(&body["globalAlias"])),
+    };
+    let store = |store: &Value| {
+        format!(
+            "the bucket{} at {}",
+            quoted(&store["bucket"]),
+            short(without_credentials(store["endpoint"].as_str().unwrap_or_default()))
+        )
+    };
+    let name = quoted(&body["name"]);
+    Some(match endpoint {
+        E::UpdateBucket => format!("changed {bucket}{}", bucket_details(body)),
+        E::DeleteBucket => format!("deleted {bucket}{}", details(action.details.clone())),
+        E::UpdateBucketFeed => format!("changed the feed of {bucket}{}", feed_details(body)),
+        E::SkipFeedEvents => format!("skipped {} of {bucket}", skipped_events(body)),
+        E::AddBucketAlias => format!("added {alias} to {bucket}"),
+        E::RemoveBucketAlias => format!("removed {alias} from {bucket}"),
+        E::AllowBucketKey => format!("granted {} on {bucket} to {subject}", rights(&body["permissions"])),
+        E::DenyBucketKey => format!("revoked {} on {bucket} from {subject}", rights(&body["permissions"])),
+        E::RestoreObjects => {
+            format!("restored {bucket} to {}{}", action.subject.as_ref()?, restore_details(action))
+        }
+        E::RepairObject => {
+            let object =
+                [with_affixes("key \"", &body["key"], "\""), with_affixes("version ", &body["version"], "")];
+            format!(
+                "repaired an object of {bucket} from its replica{}",
+                details(object.into_iter().chain(action.details.clone()))
+            )
+        }
+        E::CreateBucketSnapshot => format!("took a snapshot{name} of {bucket}"),
+        E::DeleteBucketSnapshot => format!("deleted the snapshot{name} of {bucket}"),
+        E::ScheduleBucketSnapshots if body["everyHours"] == 0 => {
+            format!("stopped scheduled snapshots of {bucket}")
+        }
+        E::ScheduleBucketSnapshots => {
+            let keep = with_affixes(", keeping ", &body["keep"], "");
+            format!("scheduled a snapshot of {bucket} every {} h{keep}", body["everyHours"])
+        }
+        E::CleanupIncompleteUploads => {
+            let age = Duration::from_secs(body["olderThanSecs"].as_u64().unwrap_or_default());
+            format!("aborted uploads older than {} in {bucket}", human_duration(age))
+        }
+        E::SetBucketOrigin => format!("started to fill {bucket} from {}", store(&body["origin"])),
+        E::RemoveBucketOrigin => format!("removed the origin of {bucket}"),
+        E::ExportObjects => format!("exported objects of {bucket} to {}", store(&body["to"])),
+        other => format!("called {} on {bucket}", other.name()),
+    })
+}
+
+/// A URL may begin with credentials.
+pub(super) fn without_credentials(url: &str) -> &str {
+    url.rsplit('@').next().unwrap_or(url)
 }
 
 impl Admin {
-    /// Describes what a call will change. Must run before the change, because a deleted item has no name.
-    pub(super) async fn describe_change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
-        if is_read_only(endpoint) {
-            return None;
-        }
-        let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
-        let roster = body["roster"].as_str().unwrap_or_default();
-        // Do not log the import of an unchanged roster, which `hayloft init --existing --finish` uses to check which nodes have it.
-        if is_dry_run(endpoint, &body) || endpoint == Endpoint::ImportRoster && self.has_roster(roster) {
-            return None;
-        }
-        let sentence = if let Some(sentence) = self.credential_change(endpoint, call, &body).await {
-            sentence
-        } else if let Some(sentence) = self.target_change(endpoint, call, &body).await {
-            sentence
-        } else if let Some(sentence) = self.bucket_change(endpoint, call, &body).await {
-            sentence
-        } else {
-            self.cluster_change(endpoint, &body)
-        };
-        Some(shorten(sentence))
-    }
-
-    /// Appends the nodes on which the change succeeded, for endpoints that return a result per node.
-    ///
-    /// Those endpoints return status 200 even if every node failed. This function then returns `None`, so that no event is recorded.
-    pub(super) fn with_outcome(
-        &self,
-        endpoint: Endpoint,
-        what: String,
-        call: &Call,
-        response: &Response<ResponseBody>,
-    ) -> Option<String> {
-        let ResponseBody::Full(body) = response.body() else { return Some(what) };
-        let is_empty = |export: ExportedObjects| export.copied == 0 && export.deleted == 0;
-        if is_continuation(endpoint, call) && serde_json::from_slice(body).is_ok_and(is_empty) {
-            return None;
-        }
-        let Ok(PerNode::<IgnoredAny> { success, error }) = serde_json::from_slice(body) else {
-            return Some(what);
-        };
-        let first = *success.keys().next()?;
-        let nodes = if !error.is_empty() {
-            let failed: Vec<_> = error.keys().map(|node| self.name_of(*node)).collect();
-            let total = success.len() + error.len();
-            shorten(format!("{} of {total} nodes; it failed on {}", success.len(), failed.join(", ")))
-        } else if matches!(call.query.get("node"), None | Some("*")) {
-            "all nodes".to_owned()
-        } else {
-            format!("node {}", self.name_of(first))
-        };
-        Some(format!("{what} on {nodes}"))
-    }
-
-    async fn key_label(&self, id: &str) -> String {
-        match self.gateway.control.key_info(&KeyId(id.to_owned())).await {
-            Ok(key) => format!("the access key \"{}\" ({id})", key.name.value),
-            Err(_) => format!("the access key {id}"),
-        }
-    }
-
-    async fn token_label(&self, id: &str) -> String {
-        match self.gateway.control.admin_token(id).await {
-            Ok(Some(token)) => format!("the admin token \"{}\" ({id})", token.name.value),
-            _ => format!("the admin token {id}"),
-        }
-    }
-
-    async fn credential_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
+    /// `None` if the handler has not resolved what it acts on, and so cannot have changed it.
+    pub(super) fn describe_change(&self, endpoint: Endpoint, call: &Call, action: &Action) -> Option<String> {
         use Endpoint as E;
-        let (id, name) = (call.query.get("id").unwrap_or_default(), quoted(&body["name"]));
-        let (created, updated) = (credential_details(body, false), credential_details(body, true));
-        Some(match endpoint {
-            E::CreateKey => format!("created the access key{name}{created}"),
+        let (body, subject) = (&action.request, action.subject.as_ref());
+        let name = quoted(&body["name"]);
+        let sentence = match endpoint {
+            E::CreateKey => format!("created the access key{name}{}", credential_details(body, false)),
             E::ImportKey if call.flag("replaceSecret") => {
                 format!("replaced the secret of the access key {}", text(&body["accessKeyId"]))
             }
             E::ImportKey => format!("imported the access key{name} ({})", text(&body["accessKeyId"])),
-            E::UpdateKey => format!("changed {}{updated}", self.key_label(id).await),
-            E::DeleteKey => format!("deleted {}", self.key_label(id).await),
-            E::CreateAdminToken => format!("created the admin token{name}{created}"),
-            E::UpdateAdminToken => format!("changed {}{updated}", self.token_label(id).await),
-            E::DeleteAdminToken => format!("deleted {}", self.token_label(id).await),
-            _ => return None,
-        })
-    }
-
-    async fn target_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
-        use Endpoint as E;
-        let verb = match endpoint {
-            E::CreateTarget => "added",
-            E::UpdateTarget => "changed",
-            E::DeleteTarget => "removed",
-            E::TestTarget => "tested",
-            _ => return None,
-        };
-        let mut buckets = Vec::new();
-        for id in body["buckets"].as_array().into_iter().flatten().take(MAX_NAMED_BUCKETS) {
-            let row = match text(id).parse() {
-                Ok(id) => self.gateway.control.bucket_row(id).await.ok(),
-                Err(_) => None,
-            };
-            buckets.push(row.map_or_else(|| text(id), |row| bucket_name(&row)));
-        }
-        let force = if call.flag("force") { ", with force" } else { "" };
-        let name = call.query.get("name").unwrap_or_default();
-        Some(format!("{verb} the target \"{name}\"{force}{}", target_details(body, &buckets)))
-    }
-
-    /// Describes the undelivered events that deleting the bucket may drop. Empty if there are none, or if the feed cannot be read.
-    async fn dropped_events(&self, id: BucketId) -> String {
-        let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
-        details(subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
-            let qualifier = if subscriber.backlog_capped { "more than " } else { "" };
-            format!(
-                "{qualifier}{} events were still waiting for the target \"{}\"",
-                subscriber.backlog, subscriber.target
-            )
-        }))
-    }
-
-    async fn bucket_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
-        use Endpoint as E;
-        if endpoint == E::CreateBucket {
-            let name = body.get("globalAlias").filter(|name| !name.is_null());
-            return Some(format!(
-                "created the bucket{}",
-                quoted(name.unwrap_or(&body["localAlias"]["alias"]))
-            ));
-        }
-        if endpoint == E::RestoreObjects && body["bucket"].is_string() {
-            return Some(describe_restore(&format!("the bucket{}", quoted(&body["bucket"])), body));
-        }
-        let uses_query = matches!(endpoint, E::UpdateBucket | E::DeleteBucket | E::UpdateBucketFeed);
-        let id = body["bucketId"].as_str().filter(|_| !uses_query).or(call.query.get("id"))?;
-        let row = self.gateway.control.bucket_row(id.parse().ok()?).await;
-        let bucket = match row.ok().and_then(|row| row.names().into_iter().next()) {
-            Some(name) => format!("the bucket \"{name}\""),
-            None => format!("the bucket {id}"),
-        };
-        let key = match body["accessKeyId"].as_str() {
-            Some(id) => self.key_label(id).await,
-            None => String::new(),
-        };
-        let alias = match body.get("localAlias") {
-            Some(name) => format!("the local alias{} of {key}", quoted(name)),
-            None => format!("the alias{}", quoted(&body["globalAlias"])),
-        };
-        let store =
-            |store: &Value| format!("the bucket{} at {}", quoted(&store["bucket"]), text(&store["endpoint"]));
-        let name = quoted(&body["name"]);
-        Some(match endpoint {
-            E::UpdateBucket => format!("changed {bucket}{}", bucket_details(body)),
-            E::DeleteBucket => format!("deleted {bucket}{}", self.dropped_events(id.parse().ok()?).await),
-            E::UpdateBucketFeed => format!("changed the feed of {bucket}{}", feed_details(body)),
-            E::SkipFeedEvents => format!("skipped {} of {bucket}", skipped_events(body)),
-            E::AddBucketAlias => format!("added {alias} to {bucket}"),
-            E::RemoveBucketAlias => format!("removed {alias} from {bucket}"),
-            E::AllowBucketKey => format!("granted {} on {bucket} to {key}", rights(body)),
-            E::DenyBucketKey => format!("revoked {} on {bucket} from {key}", rights(body)),
-            E::RestoreObjects => describe_restore(&bucket, body),
-            E::RepairObject => format!("repaired an object of {bucket} from its replica"),
-            E::CreateBucketSnapshot => format!("took a snapshot{name} of {bucket}"),
-            E::DeleteBucketSnapshot => format!("deleted the snapshot{name} of {bucket}"),
-            E::ScheduleBucketSnapshots if body["everyHours"] == 0 => {
-                format!("stopped scheduled snapshots of {bucket}")
+            E::CreateAdminToken => {
+                format!("created the admin token{name}{}", credential_details(body, false))
             }
-            E::ScheduleBucketSnapshots => {
-                let keep = with_affixes(", keeping ", &body["keep"], "");
-                format!("scheduled a snapshot of {bucket} every {} h{keep}", body["everyHours"])
+            E::UpdateKey | E::UpdateAdminToken => {
+                format!("changed {}{}", subject?, credential_details(body, true))
             }
-            E::CleanupIncompleteUploads => {
-                let age = Duration::from_secs(body["olderThanSecs"].as_u64().unwrap_or_default());
-                format!("aborted uploads older than {} in {bucket}", human_duration(age))
-            }
-            E::SetBucketOrigin => format!("started to fill {bucket} from {}", store(&body["origin"])),
-            E::RemoveBucketOrigin => format!("removed the origin of {bucket}"),
-            E::ExportObjects => format!("exported objects of {bucket} to {}", store(&body["to"])),
-            other => format!("called {} on {bucket}", other.name()),
-        })
+            E::DeleteKey | E::DeleteAdminToken => format!("deleted {}", subject?),
+            E::CreateTarget => target_change("added", call, action),
+            E::UpdateTarget => target_change("changed", call, action),
+            E::DeleteTarget => target_change("removed", call, action),
+            E::TestTarget => target_change("tested", call, action),
+            E::CreateBucket => new_bucket(body),
+            E::UpdateBucket | E::DeleteBucket | E::UpdateBucketFeed => bucket_change(endpoint, action)?,
+            _ if body.get("bucketId").is_some() => bucket_change(endpoint, action)?,
+            _ => self.cluster_change(endpoint, action),
+        };
+        let nodes = action.nodes.as_ref().map(|nodes| format!(" on {nodes}")).unwrap_or_default();
+        Some(format!("{}{nodes}{}", shorten(&sentence, MAX_DESCRIPTION_CHARS), counts(action)))
     }
 
     fn node_label(&self, name: &str) -> String {
@@ -407,9 +305,10 @@ impl Admin {
         format!("assign {node} to zone{}{}{tags}", quoted(&role["zone"]), capacity.unwrap_or_default())
     }
 
-    fn cluster_change(&self, endpoint: Endpoint, body: &Value) -> String {
+    fn cluster_change(&self, endpoint: Endpoint, action: &Action) -> String {
         use Endpoint as E;
-        let roster_changes = || details(self.roster_additions(body["roster"].as_str().unwrap_or_default()));
+        let (body, subject) = (&action.request, action.subject.as_deref().unwrap_or_default());
+        let roster_changes = || details(action.details.clone());
         match endpoint {
             E::UpdateClusterLayout => {
                 let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
@@ -425,7 +324,7 @@ impl Admin {
                 let verb = if body["undo"] == true { "withdrew the acceptance of" } else { "accepted" };
                 format!("{verb} warnings{}", details([text(&body["ids"])]))
             }
-            E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
+            E::ForgetClusterNode => format!("forgot node {subject}"),
             E::ImportRoster => format!("applied a signed change{}", roster_changes()),
             E::CreateInvitation => {
                 let grant = [
@@ -436,7 +335,7 @@ impl Admin {
             }
             E::RemoveMachine => {
                 let force = text_if(&body["force"], ", with force");
-                format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), roster_changes())
+                format!("removed {subject}{force}{}", roster_changes())
             }
             E::ConfirmReview if body["all"] == true => "confirmed all items of the review".to_owned(),
             E::ConfirmReview => format!("confirmed items of the review{}", details([text(&body["items"])])),
@@ -468,13 +367,6 @@ impl Admin {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn dry_run_skips_logging_only_on_endpoints_that_support_it() {
-        let body = serde_json::json!({ "dryRun": true });
-        assert!(is_dry_run(Endpoint::RestoreObjects, &body));
-        assert!(!is_dry_run(Endpoint::DeleteBucket, &body) && !is_dry_run(Endpoint::CreateKey, &body));
-    }
     use serde_json::json;
 
     #[test]

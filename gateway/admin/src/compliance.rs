@@ -31,26 +31,32 @@ pub(crate) const AT_STAKE: &str = "this could give up the last copy of versions 
 impl Admin {
     /// Fails unless the owner has signed the call, or no retention is at stake. For calls that would give up data.
     pub(crate) async fn require_owner(&self, endpoint: Endpoint, call: &Call) -> AdminResult<()> {
-        let request =
-            consent::Request { endpoint: endpoint.name(), node: call.query.get("node"), body: &call.body };
-        let consent = call.query.get("consent").map(|text| hex::decode(text).unwrap_or_default());
-        let is_valid = |consent: &Vec<u8>| request.has_consent(self.trust(), consent, self.monitor.now_ms());
-        if consent.as_ref().is_some_and(is_valid) || !self.may_have_compliance().await {
+        if self.has_consent(endpoint, call) || !self.may_have_compliance().await {
             return Ok(());
         }
+        Err(self.needs_owner(call, AT_STAKE))
+    }
+
+    /// Whether the owner has signed the call.
+    pub(crate) fn has_consent(&self, endpoint: Endpoint, call: &Call) -> bool {
+        let request =
+            consent::Request { endpoint: endpoint.name(), node: call.query.get("node"), body: &call.body };
+        let consent = call.query.get("consent").and_then(|text| hex::decode(text).ok());
+        consent.is_some_and(|consent| request.has_consent(self.trust(), &consent, self.monitor.now_ms()))
+    }
+
+    /// The refusal of a call that lacks the owner's signature. `at_stake` says why it needs one.
+    pub(crate) fn needs_owner(&self, call: &Call, at_stake: &str) -> AdminError {
         let (code, credential) = match self.trust().roster() {
             Some(_) => ("NeedsRecoveryKey", "recovery key"),
             None => ("NeedsClusterSecret", "secret"),
         };
-        let reason = match consent {
-            Some(_) => format!(
-                "that is not this cluster's {credential}, or this machine's clock is over 15 minutes off"
-            ),
-            None => {
-                format!("{AT_STAKE}. Only the `hayloft` command with the cluster's {credential} can do that")
-            }
+        let reason = if call.query.has("consent") {
+            format!("that is not this cluster's {credential}, or this machine's clock is over 15 minutes off")
+        } else {
+            format!("{at_stake}. Only the `hayloft` command with the cluster's {credential} can do that")
         };
-        Err(AdminError::conflict(code, format!("nothing was changed, because {reason}")))
+        AdminError::conflict(code, format!("nothing was changed, because {reason}"))
     }
 
     /// Whether `node` may have a last copy, also if concurrent removals succeed. Each records its node before it reads the others', so

@@ -1,20 +1,16 @@
-//! Records health problems, layout changes and admin API changes in the event log, and serves ListEvents.
+//! Records health problems and layout changes in the event log, and serves ListEvents.
 
-use super::changes::is_continuation;
 use super::health::legacy::legacy_key;
 use super::health::problem::gateway_of;
 use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::layout::Phase;
-use hayloft_proto::admin::{Endpoint, EventKind, EventList, ProblemDetail, ProblemKey};
+use hayloft_proto::admin::{EventKind, EventList, ProblemDetail, ProblemKey};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// The maximum number of events in one response.
 const MAX_EVENTS: usize = 1000;
 /// Consecutive polls in which a problem must be present, or absent, before it is logged, because connections flap.
 const CONFIRMING_POLLS: u32 = 3;
-/// How long the response to a roster change waits for its event to be stored.
-const STORE_WAIT: Duration = Duration::from_secs(2);
 
 /// Turns successive health polls into events.
 #[derive(Default)]
@@ -93,21 +89,6 @@ impl HealthTracker {
 }
 
 impl Admin {
-    /// Records an admin API change in the event log. Membership changes are stored immediately, because they cannot be undone and are often
-    /// followed by a restart of the gateway.
-    pub(super) async fn log_change(&self, endpoint: Endpoint, call: &Call, what: String) {
-        let (events, items) = (&self.gateway.events, &self.gateway.items);
-        if is_continuation(endpoint, call) {
-            // Identical observations are stored once a minute, so these calls do not flood the event log.
-            return events.record_observation(EventKind::Change, format!("{} {what}", call.caller.name()));
-        }
-        events.record_change(&call.caller.name(), what);
-        if matches!(endpoint, Endpoint::ImportRoster | Endpoint::RemoveMachine) {
-            // Ignore a failure or timeout: the event stays queued and is stored later.
-            let _ = tokio::time::timeout(STORE_WAIT, Box::pin(events.write(items))).await;
-        }
-    }
-
     pub(super) async fn list_events(&self, call: &Call) -> AdminResult<EventList> {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
         let limit: usize = limit.map_err(|_| AdminError::bad_request("`limit` must be a number"))?;

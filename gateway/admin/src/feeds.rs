@@ -48,7 +48,8 @@ impl Admin {
     }
 
     pub(super) async fn feed_info(&self, call: &Call) -> Result<BucketFeed, AdminError> {
-        Ok(self.feed_with_failing_events(bucket_id(call.required_param("id")?)?).await?)
+        let bucket = self.resolve_bucket(call, bucket_id(call.required_param("id")?)?).await?;
+        Ok(self.feed_with_failing_events(bucket.id()).await?)
     }
 
     pub(super) async fn update_feed(&self, call: &Call) -> Result<BucketFeed, AdminError> {
@@ -64,18 +65,21 @@ impl Admin {
             )));
         }
         control.require(Capability::ChangeFeed)?;
-        control.bucket_row(id).await?;
+        self.resolve_bucket(call, id).await?;
         let mut record = control.read_settings(id).await?.feed_record()?.unwrap_or_default();
         record.keep_seconds = keep_secs.or(record.keep_seconds);
         record.max_events = max_events.or(record.max_events);
         control.set_record(id, FEED, &record).await?;
+        call.record_begun();
         Ok(self.feed_with_failing_events(id).await?)
     }
 
-    pub(super) async fn skip_events(&self, request: SkipFeedEvents) -> Result<SkippedEvents, DomainError> {
-        let row = self.gateway.control.bucket_row(request.bucket_id).await?;
+    pub(super) async fn skip_events(&self, call: &Call) -> Result<SkippedEvents, AdminError> {
+        let request: SkipFeedEvents = call.json()?;
+        let bucket = self.resolve_bucket(call, request.bucket_id).await?;
         let skip = if request.all { Skip::All } else { Skip::Oldest };
-        let skipped = delivery::skip(&self.gateway, &row, &request.target, skip).await?;
+        let skipped = delivery::skip(&self.gateway, &bucket.row, &request.target, skip).await?;
+        call.record_counts([("skipped", skipped.count)]);
         Ok(SkippedEvents { skipped: skipped.count, event: skipped.event.and_then(event_to_api) })
     }
 }

@@ -42,12 +42,19 @@ impl Admin {
             (None, Some(text)) => self.find_key(text).await?,
             _ => return Err(AdminError::bad_request("give either `id` or `search`")),
         };
-        let row = self.gateway.control.key_info(&id).await?;
+        let row = self.resolve_key(call, &id.0).await?;
         let mut info = self.key_to_api(&row, show).await?;
         if call.flag("access") {
             info.access = Some(self.key_access(KeyRow::clone(&row)).await?);
         }
         Ok(info)
+    }
+
+    /// Reads the key that a call acts on, and records it for the audit trail.
+    pub(super) async fn resolve_key(&self, call: &Call, id: &str) -> AdminResult<KeyRow> {
+        let row = self.gateway.control.key_info(&KeyId(id.to_owned())).await?;
+        call.record_key(&row);
+        Ok(row)
     }
 
     async fn find_key(&self, text: &str) -> AdminResult<KeyId> {
@@ -57,11 +64,8 @@ impl Admin {
         found.map(|key| key.id.clone()).ok_or_else(not_found)
     }
 
-    pub(super) async fn create_key(
-        &self,
-        caller: &AdminCaller,
-        settings: KeySettings,
-    ) -> AdminResult<KeyInfo> {
+    pub(super) async fn create_key(&self, call: &Call) -> AdminResult<KeyInfo> {
+        let settings: KeySettings = call.json()?;
         crate::check_name(settings.name.as_deref())?;
         let new = NewKey {
             name: settings.name.clone().unwrap_or_default(),
@@ -69,9 +73,11 @@ impl Admin {
             create_bucket: settings.allow.is_some_and(|allow| allow.create_bucket),
         };
         if new.create_bucket {
-            authorize_create_bucket(caller)?;
+            authorize_create_bucket(&call.caller)?;
         }
         let row = self.gateway.control.create_key(new).await?;
+        call.record_key(&row);
+        call.record_begun();
         self.key_to_api(&row, true).await
     }
 
@@ -94,43 +100,42 @@ impl Admin {
         } else {
             self.gateway.control.import_key(id, import.secret_access_key, new).await?
         };
+        call.record_key(&row);
+        call.record_begun();
         self.key_to_api(&row, true).await
     }
 
-    pub(super) async fn update_key(
-        &self,
-        caller: &AdminCaller,
-        id: &str,
-        settings: KeySettings,
-    ) -> AdminResult<KeyInfo> {
+    pub(super) async fn update_key(&self, call: &Call) -> AdminResult<KeyInfo> {
+        let (id, settings): (_, KeySettings) = (call.required_param("id")?, call.json()?);
         crate::check_name(settings.name.as_deref())?;
         let create_bucket = match (settings.allow, settings.deny) {
             (_, Some(KeyPermissions { create_bucket: true })) => Some(false),
             (Some(KeyPermissions { create_bucket: true }), _) => Some(true),
             _ => None,
         };
-        let id = KeyId(id.to_owned());
-        let key = self.gateway.control.key_info(&id).await?;
+        let key = self.resolve_key(call, id).await?;
         if create_bucket == Some(true) && !key.create_bucket.value {
-            authorize_create_bucket(caller)?;
+            authorize_create_bucket(&call.caller)?;
         }
         // Renaming a key to an e-mail address lets that address's owner use it through single sign-on, so it needs the same scope as
         // reading the key's secret.
         let is_new_address = |name: &str| name.contains('@') && !name.eq_ignore_ascii_case(&key.name.value);
         if settings.name.as_deref().is_some_and(is_new_address) {
-            caller.require(KEY_SECRETS, "rename a key to an e-mail address")?;
+            call.caller.require(KEY_SECRETS, "rename a key to an e-mail address")?;
         }
         let change = KeyChange {
             expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?,
             name: settings.name,
             create_bucket,
         };
-        let row = self.gateway.control.update_key(&id, change).await?;
+        let row = self.gateway.control.update_key(&key.id, change).await?;
+        call.record_begun();
         self.key_to_api(&row, false).await
     }
 
-    pub(super) async fn delete_key(&self, id: &str) -> AdminResult<()> {
-        Ok(self.gateway.control.delete_key(&KeyId(id.to_owned())).await?)
+    pub(super) async fn delete_key(&self, call: &Call) -> AdminResult<()> {
+        let key = self.resolve_key(call, call.required_param("id")?).await?;
+        Ok(self.gateway.control.delete_key(&key.id).await?)
     }
 
     async fn key_to_api(&self, row: &KeyRow, show_secret: bool) -> AdminResult<KeyInfo> {

@@ -7,8 +7,10 @@
 
 mod accept;
 mod access;
+mod action;
 mod alerts;
 mod announce;
+mod audit;
 mod aws_json;
 mod bandwidth;
 mod buckets;
@@ -51,8 +53,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use hayloft_common::config::{GatewayAdmin, Secret};
 use hayloft_common::telemetry::metric::{CONTENT_TYPE, Metrics};
-use hayloft_gateway_data::{DomainError, Gateway};
-use hayloft_gateway_http::access_log;
+use hayloft_gateway_data::{DomainError, EventState, Gateway};
 use hayloft_gateway_http::body::{RequestBody, ResponseBody};
 use hayloft_gateway_http::observe::Endpoint as EndpointName;
 use hayloft_gateway_http::query::Query;
@@ -62,6 +63,7 @@ use hayloft_proto::admin::{Endpoint, ErrorBody, openapi};
 use hayloft_proto::membership::Membership;
 use hayloft_proto::membership::layout_consensus::AgreeError;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use state::AdminCaller;
@@ -236,41 +238,24 @@ struct Call {
     query: Query,
     body: Bytes,
     caller: AdminCaller,
+    action: Mutex<action::Action>,
 }
 
 impl Call {
-    fn json<T: DeserializeOwned>(&self) -> AdminResult<T> {
-        strict::read(&self.body).map_err(AdminError::bad_request)
+    fn json<T: DeserializeOwned + Serialize>(&self) -> AdminResult<T> {
+        let request = strict::read(&self.body).map_err(AdminError::bad_request)?;
+        self.record_request(&request);
+        Ok(request)
     }
 
     /// The body as JSON, for endpoints at which it is optional.
-    fn json_or_default<T: DeserializeOwned + Default>(&self) -> AdminResult<T> {
+    fn json_or_default<T: DeserializeOwned + Serialize + Default>(&self) -> AdminResult<T> {
         if self.body.is_empty() { Ok(T::default()) } else { self.json() }
     }
 
     /// Whether a query parameter is `true`.
     fn flag(&self, name: &str) -> bool {
         self.query.get(name) == Some("true")
-    }
-
-    /// Adds what the call names to the access log. Other parameters can be secrets.
-    fn log_subject(&self, endpoint: Endpoint) {
-        access_log::annotate(|logged| {
-            let body: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-            let first = |names: &[&str]| {
-                names.iter().find_map(|name| self.query.get(name).or(body[name].as_str())).map(str::to_owned)
-            };
-            let mut id = first(&["id"]);
-            logged.bucket = first(&["bucket", "bucketId", "globalAlias"])
-                .or(id.take_if(|_| endpoint.name().contains("Bucket")));
-            logged.key = first(&["key", "prefix"]);
-            // A URL may begin with credentials.
-            let host = body["to"]["endpoint"].as_str().and_then(|url| url.rsplit('@').next());
-            let store =
-                host.zip(body["to"]["bucket"].as_str()).map(|(host, bucket)| format!("{host}/{bucket}"));
-            logged.destination = store.or(first(&["toBucketId"]));
-            logged.resource = id.or(first(&["accessKeyId", "name", "node"]));
-        });
     }
 
     fn required_param(&self, name: &str) -> AdminResult<&str> {
@@ -363,21 +348,25 @@ impl Admin {
             .map_err(|_| AdminError::bad_request("the query string is malformed"))?;
         let omits_extensions = strict::omits_extensions(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
-        let call = Call { query, body, caller };
-        call.log_subject(endpoint);
+        strict::check_parameters(endpoint, &query).map_err(AdminError::bad_request)?;
+        strict::check_lengths(&query, &body).map_err(AdminError::bad_request)?;
+        let call = Call { query, body, caller, action: Mutex::default() };
         self.check_not_removed(endpoint)?;
         self.check_token_review(endpoint, &call).await?;
-        let audit_description = self.describe_change(endpoint, &call).await;
-        let mut response = self.run(endpoint, &call).await?;
-        if let Some(description) = audit_description
-            .and_then(|description| self.with_outcome(endpoint, description, &call, &response))
-        {
-            self.log_change(endpoint, &call, description).await;
+        let (result, event) = self.run_audited(endpoint, &call).await;
+        let mut response = match result {
+            Ok(mut response) => {
+                if omits_extensions {
+                    strict::remove_extensions(endpoint, &mut response);
+                }
+                response.extensions_mut().insert(EndpointName(endpoint.name()));
+                response
+            }
+            Err(error) => self.error(path, &error),
+        };
+        if let Some((name, value)) = event.and_then(EventState::header) {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
         }
-        if omits_extensions {
-            strict::remove_extensions(endpoint, &mut response);
-        }
-        response.extensions_mut().insert(EndpointName(endpoint.name()));
         Ok(response)
     }
 
@@ -403,20 +392,18 @@ impl Admin {
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
             Endpoint::GetAdminTokenInfo => json(&self.token_info(call).await?),
             Endpoint::GetCurrentAdminTokenInfo => json(&self.caller_to_api(&call.caller)),
-            Endpoint::CreateAdminToken => json(&self.create_token(&call.caller, call.json()?).await?),
-            Endpoint::UpdateAdminToken => {
-                json(&self.update_token(&call.caller, call.required_param("id")?, call.json()?).await?)
-            }
-            Endpoint::DeleteAdminToken => json(&self.delete_token(call.required_param("id")?).await?),
+            Endpoint::CreateAdminToken => json(&self.create_token(call).await?),
+            Endpoint::UpdateAdminToken => json(&self.update_token(call).await?),
+            Endpoint::DeleteAdminToken => json(&self.delete_token(call).await?),
             Endpoint::ListKeysInfo => json(&self.list_keys_info(call).await?),
             Endpoint::ListBucketsInfo => json(&self.list_buckets_info(call).await?),
-            Endpoint::CleanupIncompleteUploads => json(&self.cleanup_uploads(call.json()?).await?),
+            Endpoint::CleanupIncompleteUploads => json(&self.cleanup_uploads(call).await?),
             Endpoint::InspectObject => json(&self.inspect_object(call).await?),
-            Endpoint::RestoreObjects => json(&self.restore_objects(&call.caller, call.json()?).await?),
+            Endpoint::RestoreObjects => json(&self.restore_objects(call).await?),
             Endpoint::ReadRecoveryPoint => json(&self.past_folder(call).await?),
-            Endpoint::CreateBucketSnapshot => json(&self.create_snapshot(call.json()?).await?),
-            Endpoint::DeleteBucketSnapshot => json(&self.delete_snapshot(call.json()?).await?),
-            Endpoint::ScheduleBucketSnapshots => json(&self.schedule_snapshots(call.json()?).await?),
+            Endpoint::CreateBucketSnapshot => json(&self.create_snapshot(call).await?),
+            Endpoint::DeleteBucketSnapshot => json(&self.delete_snapshot(call).await?),
+            Endpoint::ScheduleBucketSnapshots => json(&self.schedule_snapshots(call).await?),
             Endpoint::GetClusterLayout => json(&self.cluster_layout().await?),
             Endpoint::GetClusterLayoutHistory => json(&self.layout_history().await?),
             Endpoint::UpdateClusterLayout => json(&self.update_layout(call.json()?).await?),
@@ -427,48 +414,50 @@ impl Admin {
             Endpoint::PlanCluster => json(&self.plan(call.json()?).await?),
             Endpoint::ListKeys => json(&self.list_keys(call).await?),
             Endpoint::GetKeyInfo => json(&self.key_info(call).await?),
-            Endpoint::CreateKey => json(&self.create_key(&call.caller, call.json()?).await?),
+            Endpoint::CreateKey => json(&self.create_key(call).await?),
             Endpoint::ImportKey => json(&self.import_key(call).await?),
-            Endpoint::UpdateKey => {
-                json(&self.update_key(&call.caller, call.required_param("id")?, call.json()?).await?)
-            }
-            Endpoint::DeleteKey => json(&self.delete_key(call.required_param("id")?).await?),
+            Endpoint::UpdateKey => json(&self.update_key(call).await?),
+            Endpoint::DeleteKey => json(&self.delete_key(call).await?),
             Endpoint::ListBuckets => json(&self.list_buckets(call).await?),
             Endpoint::GetBucketInfo => json(&self.bucket_info(call).await?),
-            Endpoint::CreateBucket => json(&self.create_bucket(call.json()?).await?),
-            Endpoint::UpdateBucket => {
-                json(&self.update_bucket(call.required_param("id")?, call.json()?).await?)
-            }
+            Endpoint::CreateBucket => json(&self.create_bucket(call).await?),
+            Endpoint::UpdateBucket => json(&self.update_bucket(call).await?),
             Endpoint::DeleteBucket => json(&self.delete_bucket(call).await?),
-            Endpoint::AddBucketAlias => json(&self.add_alias(call.json()?).await?),
-            Endpoint::RemoveBucketAlias => json(&self.remove_alias(call.json()?).await?),
-            Endpoint::AllowBucketKey => json(&self.change_permissions(call.json()?, true).await?),
-            Endpoint::DenyBucketKey => json(&self.change_permissions(call.json()?, false).await?),
-            Endpoint::LaunchRepairOperation => json(&self.launch_repair(call).await?),
+            Endpoint::AddBucketAlias => json(&self.add_alias(call).await?),
+            Endpoint::RemoveBucketAlias => json(&self.remove_alias(call).await?),
+            Endpoint::AllowBucketKey => json(&self.change_permissions(call, true).await?),
+            Endpoint::DenyBucketKey => json(&self.change_permissions(call, false).await?),
+            Endpoint::LaunchRepairOperation => self.changed_nodes(call, &self.launch_repair(call).await?),
             Endpoint::ListWorkers => json(&self.list_workers(call).await?),
             Endpoint::GetWorkerInfo => json(&self.worker_info(call).await?),
             Endpoint::GetWorkerVariable => json(&self.worker_variables(call).await?),
-            Endpoint::SetWorkerVariable => json(&self.set_worker_variable(call).await?),
+            Endpoint::SetWorkerVariable => self.changed_nodes(call, &self.set_worker_variable(call).await?),
             Endpoint::ListBlockErrors => json(&self.block_errors(call).await?),
             Endpoint::GetBlockInfo => json(&self.block_info(call).await?),
-            Endpoint::RetryBlockResync => json(&self.retry_blocks(call).await?),
+            Endpoint::RetryBlockResync => self.changed_nodes(call, &self.retry_blocks(call).await?),
             Endpoint::PurgeBlocks => json(&self.purge_blocks(call).await?),
-            Endpoint::AcceptDisk => json(&self.accept_disk(call).await?),
-            Endpoint::CreateMetadataSnapshot => json(&self.snapshot(call).await?),
+            Endpoint::AcceptDisk => self.changed_nodes(call, &self.accept_disk(call).await?),
+            Endpoint::CreateMetadataSnapshot => self.changed_nodes(call, &self.snapshot(call).await?),
             Endpoint::GetMetadataTrustPreview => json(&self.preview_trust(call).await?),
             Endpoint::GetVerification => json(&self.verification(call).await?),
             Endpoint::ListRecoveryPoints => json(&self.list_recovery_points(call).await?),
-            Endpoint::EnableRecoveryPoints => json(&self.enable_recovery_points(call).await?),
-            Endpoint::CreateRecoveryPoint => json(&self.create_recovery_point(call).await?),
-            Endpoint::ReleaseRecoveryPoints => json(&self.release_recovery_points(call).await?),
+            Endpoint::EnableRecoveryPoints => {
+                self.changed_nodes(call, &self.enable_recovery_points(call).await?)
+            }
+            Endpoint::CreateRecoveryPoint => {
+                self.changed_nodes(call, &self.create_recovery_point(call).await?)
+            }
+            Endpoint::ReleaseRecoveryPoints => {
+                self.changed_nodes(call, &self.release_recovery_points(call).await?)
+            }
             Endpoint::ListEvents => json(&self.list_events(call).await?),
             Endpoint::GetBucketOrigin => json(&self.bucket_origin(call).await?),
-            Endpoint::SetBucketOrigin => json(&self.set_bucket_origin(call.json()?).await?),
-            Endpoint::VerifyBucketOrigin => json(&self.verify_origin(call.json()?).await?),
-            Endpoint::RemoveBucketOrigin => json(&self.remove_bucket_origin(call.json()?).await?),
-            Endpoint::ExportObjects => json(&self.export(call.json()?).await?),
-            Endpoint::RepairObject => json(&self.repair_object(call.json()?).await?),
-            Endpoint::VerifyReplica => json(&self.verify_replica(call.json()?).await?),
+            Endpoint::SetBucketOrigin => json(&self.set_bucket_origin(call).await?),
+            Endpoint::VerifyBucketOrigin => json(&self.verify_origin(call).await?),
+            Endpoint::RemoveBucketOrigin => json(&self.remove_bucket_origin(call).await?),
+            Endpoint::ExportObjects => json(&self.export(call).await?),
+            Endpoint::RepairObject => json(&self.repair_object(call).await?),
+            Endpoint::VerifyReplica => json(&self.verify_replica(call).await?),
             Endpoint::ListTargets => json(&self.list_targets().await?),
             Endpoint::GetTargetInfo => json(&self.target_info(call.required_param("name")?).await?),
             Endpoint::CreateTarget => json(&self.create_target(call).await?),
@@ -478,7 +467,7 @@ impl Admin {
             Endpoint::ListBucketFeeds => json(&self.list_feeds().await?),
             Endpoint::GetBucketFeed => json(&self.feed_info(call).await?),
             Endpoint::UpdateBucketFeed => json(&self.update_feed(call).await?),
-            Endpoint::SkipFeedEvents => json(&self.skip_events(call.json()?).await?),
+            Endpoint::SkipFeedEvents => json(&self.skip_events(call).await?),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Object endpoints: inspection, snapshots and cleanup of uploads.
 
+use super::audit::record_object;
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::config::moment::Moment;
@@ -31,48 +32,57 @@ impl Admin {
         Ok(Arc::new(Bucket { name: bucket_name(&row), row }))
     }
 
-    pub(super) async fn create_snapshot(&self, request: CreateBucketSnapshot) -> AdminResult<BucketSnapshot> {
-        let CreateBucketSnapshot { bucket_id, name, at } = request;
-        let row = self.gateway.control.bucket_row(bucket_id).await?;
+    /// Reads the bucket that a call acts on, and records it for the audit trail.
+    pub(super) async fn resolve_bucket(&self, call: &Call, id: BucketId) -> AdminResult<Arc<Bucket>> {
+        let bucket = self.stored_bucket(id).await?;
+        call.record_bucket(&bucket.row);
+        Ok(bucket)
+    }
+
+    pub(super) async fn create_snapshot(&self, call: &Call) -> AdminResult<BucketSnapshot> {
+        let CreateBucketSnapshot { bucket_id, name, at } = call.json()?;
+        let bucket = self.resolve_bucket(call, bucket_id).await?;
         let at_ms = at.map(|at| self.parse_time(&at)).transpose()?.map(|moment| moment.first_ms);
-        let snapshot = self.gateway.control.take_snapshot(row.id, name, at_ms).await?;
+        let snapshot = self.gateway.control.take_snapshot(bucket.id(), name, at_ms).await?;
         Ok(BucketSnapshot { name: snapshot.name, at: snapshot.at })
     }
 
-    pub(super) async fn delete_snapshot(&self, request: DeleteBucketSnapshot) -> AdminResult<Value> {
-        self.gateway.control.drop_snapshot(request.bucket_id, &request.name).await?;
+    pub(super) async fn delete_snapshot(&self, call: &Call) -> AdminResult<Value> {
+        let request: DeleteBucketSnapshot = call.json()?;
+        let bucket = self.resolve_bucket(call, request.bucket_id).await?;
+        self.gateway.control.drop_snapshot(bucket.id(), &request.name).await?;
         Ok(json!({}))
     }
 
-    pub(super) async fn schedule_snapshots(&self, request: ScheduleBucketSnapshots) -> AdminResult<Value> {
-        let ScheduleBucketSnapshots { bucket_id, every_hours, keep } = request;
-        let row = self.gateway.control.bucket_row(bucket_id).await?;
+    pub(super) async fn schedule_snapshots(&self, call: &Call) -> AdminResult<Value> {
+        let ScheduleBucketSnapshots { bucket_id, every_hours, keep } = call.json()?;
+        let bucket = self.resolve_bucket(call, bucket_id).await?;
         let schedule = (every_hours > 0).then_some(Schedule { every_hours, keep });
-        self.gateway.control.schedule_snapshots(row.id, schedule).await?;
+        self.gateway.control.schedule_snapshots(bucket.id(), schedule).await?;
         Ok(json!({}))
     }
 
     /// Aborts incomplete uploads older than the given age.
-    pub(super) async fn cleanup_uploads(
-        &self,
-        request: CleanupIncompleteUploads,
-    ) -> AdminResult<CleanedUploads> {
-        let bucket = self.stored_bucket(request.bucket_id).await?;
+    pub(super) async fn cleanup_uploads(&self, call: &Call) -> AdminResult<CleanedUploads> {
+        let request: CleanupIncompleteUploads = call.json()?;
+        let bucket = self.resolve_bucket(call, request.bucket_id).await?;
         let now_ms = self.gateway.env().confirmed_wall_millis().ok_or_else(|| {
             AdminError::unavailable(
                 "the age of uploads is unknown until a majority of the storage nodes has reported the time",
             )
         })?;
         let before = now_ms.saturating_sub(request.older_than_secs.saturating_mul(1000));
-        Ok(CleanedUploads {
-            uploads_deleted: self.gateway.objects.abort_uploads_before(&bucket, before).await?,
-        })
+        call.record_begun();
+        let uploads_deleted = self.gateway.objects.abort_uploads_before(&bucket, before).await?;
+        call.record_counts([("aborted", uploads_deleted as u64)]);
+        Ok(CleanedUploads { uploads_deleted })
     }
 
     /// Describes how an object is stored, without revealing any encryption key.
     pub(super) async fn inspect_object(&self, call: &Call) -> AdminResult<InspectedObject> {
         let (id, key) = (bucket_id(call.required_param("bucketId")?)?, call.required_param("key")?);
-        let bucket = self.stored_bucket(id).await?;
+        let bucket = self.resolve_bucket(call, id).await?;
+        record_object(key);
         let head = self.gateway.overlay.head(&bucket, key, None, None).await?;
         let (version, mut offset) = (&head.version, 0);
         let data = version.detail.as_ref().map(|detail| &detail.data);

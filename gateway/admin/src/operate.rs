@@ -287,7 +287,9 @@ impl Admin {
             ));
         }
         let retry = wire::RetryBlocks { all, blocks: block_hashes };
-        self.call_nodes(call, retry, DEADLINE, |count| Retried { count }).await
+        let retried = self.call_nodes(call, retry, DEADLINE, |count| Retried { count }).await?;
+        call.record_counts([("retried", retried.success.values().map(|node| node.count).sum())]);
+        Ok(retried)
     }
 
     /// Purges permanently lost blocks: deletes every object version that needs one of them. A version that a lock or
@@ -311,6 +313,7 @@ impl Admin {
         if unchecked.iter().any(|node| self.trust().role_of(*node).is_ok()) {
             self.require_owner(Endpoint::PurgeBlocks, call).await?;
         }
+        call.record_begun();
         let (mut response, mut locked) = (PurgedBlocks::default(), BTreeSet::new());
         for block in blocks {
             response.blocks_purged += 1;
@@ -332,6 +335,7 @@ impl Admin {
         }
         response.versions_deleted = response.objects_deleted + response.uploads_deleted;
         response.versions_kept = locked.len() as u64;
+        call.record_counts([("deleted", response.versions_deleted), ("kept", response.versions_kept)]);
         Ok(response)
     }
 

@@ -53,7 +53,11 @@ impl Admin {
         let order = order.ok_or_else(|| {
             AdminError::bad_request("`order` is malformed: use `hayloft recovery-points release`")
         })?;
-        self.call_recovery(call, order, SNAPSHOT_DEADLINE, |count| ReleasedRecoveryPoints { count }).await
+        let released = self
+            .call_recovery(call, order, SNAPSHOT_DEADLINE, |count| ReleasedRecoveryPoints { count })
+            .await?;
+        call.record_counts([("released", released.success.values().map(|node| node.count as u64).sum())]);
+        Ok(released)
     }
 
     pub(super) async fn accept_disk(&self, call: &Call) -> AdminResult<PerNode<()>> {

@@ -1,6 +1,7 @@
 //! The endpoints that browse recovery points and restore objects (`common/docs/restore.md`). The gateway keeps no state between batches.
 
-use super::{Admin, AdminCaller, AdminError, AdminResult, Call};
+use super::audit::record_object;
+use super::{Admin, AdminError, AdminResult, Call};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::boxed;
@@ -53,11 +54,8 @@ impl Cursor {
 
 impl Admin {
     #[boxed]
-    pub(super) async fn restore_objects(
-        &self,
-        caller: &AdminCaller,
-        request: RestoreObjects,
-    ) -> AdminResult<RestoredObjects> {
+    pub(super) async fn restore_objects(&self, call: &Call) -> AdminResult<RestoredObjects> {
+        let request: RestoreObjects = call.json()?;
         if request.key.as_ref().is_some_and(|key| key.is_empty() || !request.prefix.is_empty()) {
             return Err(AdminError::bad_request("`key` must not be empty, nor be combined with `prefix`"));
         }
@@ -67,6 +65,7 @@ impl Admin {
         };
         let (mut snapshot_ms, mut versioning) = (None, VersioningMode::Unversioned);
         if let Some(source) = &source {
+            call.record_bucket(&source.row);
             let settings = self.gateway.control.settings(source.id()).await?;
             snapshot_ms = settings.get::<Snapshots>()?.and_then(|all| Some(all.named(&request.at)?.at_ms()));
             versioning = settings.versioning_mode()?;
@@ -83,7 +82,7 @@ impl Admin {
             undo: None,
         });
         let versions_suffice = versioning == VersioningMode::Enabled && request.to_bucket_id.is_none();
-        let allowed = caller.require(
+        let allowed = call.caller.require(
             Endpoint::ReadRecoveryPoint.name(),
             "restore from recovery points, or into another bucket",
         );
@@ -98,7 +97,7 @@ impl Admin {
                 if cursor.points.is_none() && !has_versions {
                     past = self.past_with_bucket(past, moment.last_ms, &request, source.as_deref()).await?;
                 }
-                self.restore_batch(&past, &request, source.clone(), has_versions, &mut cursor).await
+                self.restore_batch(call, &past, &request, source.clone(), has_versions, &mut cursor).await
             }
             Err(error) => Err(error),
         };
@@ -111,7 +110,8 @@ impl Admin {
             {
                 cursor.points = Some(Vec::new());
                 let past = self.past(0, Some(&[]), None).await?;
-                let mut response = self.restore_batch(&past, &request, source, true, &mut cursor).await?;
+                let mut response =
+                    self.restore_batch(call, &past, &request, source, true, &mut cursor).await?;
                 response.warnings.push(format!("Only versions are used: {error}."));
                 Ok(response)
             }
@@ -144,6 +144,7 @@ impl Admin {
 
     async fn restore_batch(
         &self,
+        call: &Call,
         past: &Past,
         request: &RestoreObjects,
         mut source: Option<Arc<Bucket>>,
@@ -160,14 +161,19 @@ impl Admin {
         if earlier.is_none() && (had_points || !has_versions) {
             return Err(no_point(past, &name));
         }
+        // The cursor of a later batch decides the time, whatever the request says.
+        call.record_subject(date::iso(cursor.at_ms));
         let mut is_recreated = false;
         if let (None, Some(earlier)) = (&source, &earlier) {
             // The bucket may only have been renamed.
             source = past.existing(cursor.recreated.unwrap_or(earlier.bucket.id())).await?.map(Arc::new);
+            call.record_bucket(&earlier.bucket.row);
             is_recreated = source.is_none() && request.to_bucket_id.is_none();
             if is_recreated && !request.dry_run {
                 let bucket =
                     past.recreate(earlier.bucket.id()).await.map_err(|error| explain(past, error))?;
+                call.record_begun();
+                call.record_counts([("recreated", 1)]);
                 cursor.recreated = Some(source.insert(Arc::new(bucket)).id());
             }
         }
@@ -195,8 +201,7 @@ impl Admin {
             undo: Some(&undo),
             began_ms: cursor.began_ms,
         };
-        let (done, next) =
-            past.restore(&job, &cursor.position).await.map_err(|error| explain(past, error))?;
+        let (done, next) = run_job(call, past, &job, &cursor.position).await?;
         cursor.undo = undo.outcome();
         cursor.points.get_or_insert_with(|| if earlier.is_some() { past.points.ids() } else { Vec::new() });
         let mut warnings = Vec::from_iter(past.points.findings().warnings);
@@ -233,6 +238,10 @@ impl Admin {
         let name = call.required_param("bucket")?;
         let (past, present) = (self.past_at(call.query.get("at")).await?, self.present_bucket(name).await?);
         let earlier = find(&past, name, present.as_deref()).await?;
+        if let Some(bucket) = earlier.as_ref().map(|earlier| &earlier.bucket).or(present.as_deref()) {
+            call.record_bucket(&bucket.row);
+        }
+        record_object(call.query.get("prefix").unwrap_or_default());
         let list = ListRequest {
             prefix: call.query.get("prefix").unwrap_or_default().to_owned(),
             delimiter: Some("/".to_owned()),
@@ -293,6 +302,41 @@ impl Admin {
             found => found.map(Some),
         }
     }
+}
+
+/// Restores one batch, and records it for the audit trail.
+async fn run_job(
+    call: &Call,
+    past: &Past,
+    job: &Job<'_>,
+    position: &Position,
+) -> AdminResult<(Restored, Option<Position>)> {
+    if let Some(source) = job.source {
+        call.record_bucket(&source.row);
+    }
+    if let Some(other) = job.destination.filter(|_| job.is_into_other) {
+        call.record_destination(bucket_name(&other.row));
+    }
+    record_object(&job.restore.prefix);
+    let (done, next) = past.restore(job, position).await.map_err(|error| {
+        // A batch of objects fails only if it has changed nothing, but one of K2V items can fail midway.
+        if matches!(position, Position::Items { .. }) {
+            call.record_begun();
+        }
+        explain(past, error)
+    })?;
+    if !job.restore.dry_run {
+        call.record_counts([
+            ("restored", done.objects),
+            ("deleted", done.removed),
+            ("failed", done.failed.len() as u64),
+        ]);
+    }
+    // A restore that changes nothing is listed once, not for each batch.
+    if done.objects + done.removed == 0 && !matches!(position, Position::Objects { after: None }) {
+        call.record_no_change();
+    }
+    Ok((done, next))
 }
 
 async fn find(past: &Past, name: &str, present: Option<&Bucket>) -> AdminResult<Option<PastBucket>> {

@@ -1,11 +1,12 @@
-//! Strict JSON handling for the admin API. A request with unknown fields is rejected with an error that lists them.
+//! Strict request handling for the admin API. Unknown fields and parameters, and oversized values, are rejected by name.
 //!
 //! Extension fields are the response fields that Hayloft adds to Garage's admin API. They are omitted from responses to generated
 //! clients, which may reject fields that they do not know.
 
+use super::action::{is_read_only, short};
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::query::Query;
-use hayloft_proto::admin::Endpoint;
+use hayloft_proto::admin::{Endpoint, openapi};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response};
 use serde::de::DeserializeOwned;
@@ -23,6 +24,56 @@ const LAYOUT_EXTENSIONS: &[&str] = &[
     "codedCapacityBound",
     "changedShares",
 ];
+
+/// The longest text of a request, in bytes. It is far above any valid name, and below the longest key of a node's metadata.
+const MAX_TEXT: usize = 8 << 10;
+/// The longest cursor. It may be a key, or carry the failures of earlier pages.
+const MAX_CURSOR: usize = 60_000;
+/// The fields and parameters that hold documents or lists, which have their own limits.
+const DOCUMENTS: &[&str] =
+    &["caCertificates", "consent", "ids", "order", "roster", "sessionToken", "settings"];
+
+/// Refuses a change with a query parameter that its endpoint does not have. Reads ignore those, because clients add cache busters, and the
+/// options of later releases.
+pub(super) fn check_parameters(endpoint: Endpoint, query: &Query) -> Result<(), String> {
+    match query.iter().find(|(name, _)| !is_read_only(endpoint) && !openapi::has_parameter(endpoint, name)) {
+        Some((name, _)) => Err(format!(
+            "nothing was changed, because {} has no query parameter `{}`: leave it out",
+            endpoint.name(),
+            short(name)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses oversized names before they are sent to a node. The handler refuses a body that is not JSON.
+pub(super) fn check_lengths(query: &Query, body: &[u8]) -> Result<(), String> {
+    query.iter().try_for_each(|(name, value)| check_length(name, value))?;
+    check_texts("the body", &serde_json::from_slice(body).unwrap_or_default())
+}
+
+fn check_texts(name: &str, value: &Value) -> Result<(), String> {
+    match value {
+        Value::String(text) => check_length(name, text),
+        Value::Array(items) => items.iter().try_for_each(|item| check_texts(name, item)),
+        Value::Object(fields) if !DOCUMENTS.contains(&name) => {
+            fields.iter().try_for_each(|(name, value)| check_texts(name, value))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_length(name: &str, text: &str) -> Result<(), String> {
+    let max = if matches!(name, "after" | "changesAfter") { MAX_CURSOR } else { MAX_TEXT };
+    if text.len() > max && !DOCUMENTS.contains(&name) {
+        return Err(format!(
+            "`{}` is too long: it has {} bytes, and may have at most {max}",
+            short(name),
+            text.len()
+        ));
+    }
+    Ok(())
+}
 
 /// Parses a request body, and rejects unknown fields by name.
 pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {

@@ -126,44 +126,43 @@ impl Admin {
         Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.token_to_api(row))).collect())
     }
 
-    async fn token_row(&self, id: &str) -> AdminResult<Arc<AdminTokenRow>> {
-        self.gateway.control.admin_token(id).await?.ok_or_else(|| no_such_token(id))
+    /// Reads the token that a call acts on, and records it for the audit trail.
+    async fn resolve_token(&self, call: &Call, id: &str) -> AdminResult<Arc<AdminTokenRow>> {
+        let row = self.gateway.control.admin_token(id).await?.ok_or_else(|| no_such_token(id))?;
+        call.record_token(&row);
+        Ok(row)
     }
 
     pub(super) async fn token_info(&self, call: &Call) -> AdminResult<AdminToken> {
         match (call.query.get("id"), call.query.get("search")) {
-            (Some(id), None) => Ok(self.token_to_api(&*self.token_row(id).await?)),
+            (Some(id), None) => Ok(self.token_to_api(&*self.resolve_token(call, id).await?)),
             (None, Some(text)) => {
                 let rows = self.gateway.control.list_admin_tokens().await?;
                 let found = find_one("tokens", text, &rows, |row| (row.id.clone(), row.name.value.clone()))?;
-                found.map(|row| self.token_to_api(row)).ok_or_else(|| no_such_token(text))
+                let row = found.ok_or_else(|| no_such_token(text))?;
+                call.record_token(row);
+                Ok(self.token_to_api(row))
             }
             _ => Err(AdminError::bad_request("give either `id` or `search`")),
         }
     }
 
-    pub(super) async fn create_token(
-        &self,
-        caller: &AdminCaller,
-        settings: AdminTokenSettings,
-    ) -> AdminResult<AdminToken> {
-        let new = caller.authorize_new_token(parse_change(settings)?)?;
+    pub(super) async fn create_token(&self, call: &Call) -> AdminResult<AdminToken> {
+        let new = call.caller.authorize_new_token(parse_change(call.json()?)?)?;
         let (row, text) = self.gateway.control.create_admin_token(new).await?;
+        call.record_token(&row);
         Ok(AdminToken { secret_token: Some(text), ..self.token_to_api(&row) })
     }
 
-    pub(super) async fn update_token(
-        &self,
-        caller: &AdminCaller,
-        id: &str,
-        settings: AdminTokenSettings,
-    ) -> AdminResult<AdminToken> {
-        let (row, change) = (self.token_row(id).await?, parse_change(settings)?);
-        caller.authorize_token_change(&row, &change)?;
+    pub(super) async fn update_token(&self, call: &Call) -> AdminResult<AdminToken> {
+        let (id, settings) = (call.required_param("id")?, call.json()?);
+        let (row, change) = (self.resolve_token(call, id).await?, parse_change(settings)?);
+        call.caller.authorize_token_change(&row, &change)?;
         Ok(self.token_to_api(&self.gateway.control.update_admin_token(&row, change).await?))
     }
 
-    pub(super) async fn delete_token(&self, id: &str) -> AdminResult<()> {
-        Ok(self.gateway.control.delete_admin_token(&*self.token_row(id).await?).await?)
+    pub(super) async fn delete_token(&self, call: &Call) -> AdminResult<()> {
+        let row = self.resolve_token(call, call.required_param("id")?).await?;
+        Ok(self.gateway.control.delete_admin_token(&row).await?)
     }
 }

@@ -1,12 +1,14 @@
 //! The event log: cluster events and administrative changes. Gateways store them for 30 days as K2V items of a hidden bucket.
 //!
-//! Recording an event never blocks. An event that several gateways observe is written under one key, so it is stored once.
+//! The event of a request is stored before its response. Other events are queued, as are those that cannot be stored at once. An event
+//! that several gateways observe is written under one key, so it is stored once.
 
 use crate::control::types::Bucket;
 use crate::items::Items;
 use crate::items::error::ItemResult;
 use crate::items::types::{K2vDelete, K2vSearch};
 use bytes::Bytes;
+use futures::future::join_all;
 use hayloft_common::boxed;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
@@ -17,6 +19,7 @@ use hayloft_proto::admin::{Event, EventKind, EventList, ProblemKey};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// The hidden bucket. Other buckets have random ids.
 const SYSTEM_BUCKET: BucketId = BucketId::EVENT_LOG;
@@ -28,6 +31,24 @@ const PRUNE_INTERVAL: Duration = Duration::from_hours(12);
 const MAX_QUEUED: usize = 1000;
 /// The window in which equal observations of several gateways are deduplicated.
 const DEDUP_WINDOW_MS: u64 = 60_000;
+/// How long a response, or a gateway that stops, waits for events to be stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Where an event is when its request is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventState {
+    Stored,
+    /// It is in the process log and in this gateway's queue. The change stands: refusing changes without a quorum would prevent those that
+    /// restore one.
+    Pending,
+}
+
+impl EventState {
+    /// The name and value of the response header that tells the caller, if one is needed.
+    pub fn header(self) -> Option<(&'static str, &'static str)> {
+        (self == Self::Pending).then_some(("x-hayloft-event", "pending"))
+    }
+}
 
 /// A gateway's event queue.
 pub struct Events {
@@ -42,10 +63,34 @@ impl Events {
         Self { env, queue: Mutex::default(), flush_lock: tokio::sync::Mutex::default() }
     }
 
-    /// Records an administrative change.
+    /// Queues an administrative change.
     pub fn record_change(&self, who: &str, what: String) {
+        self.enqueue_change(1, self.env.random_u64() as u32, who, what);
+    }
+
+    /// Queues a change whose request was cancelled, typically because its client disconnected.
+    pub fn record_interrupted_change(&self, who: &str, what: &str) {
+        self.record_change(who, format!("{what} (the request was interrupted, so this may be incomplete)"));
+    }
+
+    /// Stores an administrative change.
+    #[boxed]
+    pub async fn store_change(&self, items: &Items, who: &str, what: String) -> EventState {
+        let (key, event) = self.enqueue_change(1, self.env.random_u64() as u32, who, what);
+        self.store_now(items, &key, &event).await
+    }
+
+    /// As [`Events::store_change`], for a change that a command repeats for as long as it runs. It is listed once a minute.
+    #[boxed]
+    pub async fn store_repeated_change(&self, items: &Items, who: &str, what: String) -> EventState {
+        let [a, b, c, d, ..] = Hash::of(format!("{who}\n{what}").as_bytes()).0;
+        let (key, event) = self.enqueue_change(DEDUP_WINDOW_MS, u32::from_be_bytes([a, b, c, d]), who, what);
+        self.store_now(items, &key, &event).await
+    }
+
+    /// Changes with the same `id` in one window of `window_ms` share a key.
+    fn enqueue_change(&self, window_ms: u64, id: u32, who: &str, what: String) -> (String, Event) {
         let now_ms = self.env.wall_millis();
-        let suffix = format!("{:08x}", self.env.random_u64() as u32);
         let event = Event {
             at: write_iso(now_ms),
             kind: EventKind::Change,
@@ -53,7 +98,41 @@ impl Events {
             what,
             problem: None,
         };
-        self.enqueue(now_ms, &suffix, event);
+        (self.enqueue(now_ms / window_ms * window_ms, &format!("{id:08x}"), event.clone()), event)
+    }
+
+    /// Stores one queued event without waiting for the others. If a flush writes it too, the item has two equal values.
+    async fn store_now(&self, items: &Items, key: &str, event: &Event) -> EventState {
+        let reason = match timeout(STORE_TIMEOUT, self.store(items, key, event)).await {
+            Ok(Ok(())) => return EventState::Stored,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the storage nodes did not answer in time".to_owned(),
+        };
+        tracing::info!(reason, "the event of a change is not stored yet; this gateway retries while it runs");
+        EventState::Pending
+    }
+
+    async fn store(&self, items: &Items, key: &str, event: &Event) -> ItemResult<()> {
+        let json = Bytes::from(serde_json::to_vec(event).unwrap_or_default());
+        items.insert(&Bucket::system(SYSTEM_BUCKET), PARTITION, key, Context::new(), Some(json)).await?;
+        self.queue.lock().retain(|(queued, _)| queued != key);
+        Ok(())
+    }
+
+    /// Stores the queued events of a gateway that stops, and logs those that are lost.
+    #[boxed]
+    pub async fn close(&self, items: &Items) {
+        let queued = self.queue.lock().clone();
+        join_all(queued.iter().map(|(key, event)| timeout(STORE_TIMEOUT, self.store(items, key, event))))
+            .await;
+        for (_, Event { at, who, what, .. }) in self.queue.lock().drain(..) {
+            tracing::warn!(
+                at,
+                who,
+                what,
+                "an event could not be stored, so `hayloft events` may not list it"
+            );
+        }
     }
 
     /// Records an event that other gateways may observe too.
@@ -79,13 +158,16 @@ impl Events {
         );
     }
 
-    fn enqueue(&self, key_time_ms: u64, suffix: &str, event: Event) {
+    /// Returns the event's sort key.
+    fn enqueue(&self, key_time_ms: u64, suffix: &str, event: Event) -> String {
         tracing::info!(kind = ?event.kind, who = event.who, "event: {}", event.what);
         let mut queue = self.queue.lock();
         if queue.len() >= MAX_QUEUED {
             queue.pop_front();
         }
-        queue.push_back((format!("{} {suffix}", write_iso(key_time_ms)), event));
+        let key = format!("{} {suffix}", write_iso(key_time_ms));
+        queue.push_back((key.clone(), event));
+        key
     }
 
     /// Flushes the queue, and deletes expired events.
@@ -95,9 +177,7 @@ impl Events {
         let bucket = Bucket::system(SYSTEM_BUCKET);
         loop {
             let Some((key, event)) = self.queue.lock().front().cloned() else { break };
-            let json = Bytes::from(serde_json::to_vec(&event).unwrap_or_default());
-            items.insert(&bucket, PARTITION, &key, Context::new(), Some(json)).await?;
-            self.queue.lock().pop_front_if(|(first, _)| *first == key);
+            self.store(items, &key, &event).await?;
         }
         let now = self.env.now();
         if last_pruned.is_none_or(|at| now.saturating_sub(at) >= PRUNE_INTERVAL) {

@@ -47,7 +47,7 @@ pub use control::subscribers::SubscriberKind;
 pub use control::tokens::TokenChange;
 pub use control::types::*;
 pub use error::{DomainError, DomainResult};
-pub use events::Events;
+pub use events::{EventState, Events};
 pub use feed::{
     Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, Reader, Retention, Shard, Trimmed,
     caused_by,

@@ -65,6 +65,9 @@ pub struct Details {
     pub access_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
+    /// The ID of the bucket that an admin request acted on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,6 +77,9 @@ pub struct Details {
     /// An error code, or `Deleted` for a key of a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<&'static str>,
+    /// How much an admin request changed, such as the objects that it `restored`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub counts: BTreeMap<&'static str, u64>,
     #[serde(skip)]
     pub batch: Vec<BatchKey>,
     /// The partition key of each K2V item or range, with the sort key, prefix or start.
@@ -116,7 +122,8 @@ impl Details {
 
     /// The fields that the line of each object repeats.
     fn for_objects(&self) -> Self {
-        let mut shared = Self { user_agent: None, host: None, copy_source: None, ..self.clone() };
+        let mut shared =
+            Self { user_agent: None, host: None, copy_source: None, counts: BTreeMap::new(), ..self.clone() };
         truncate(&mut shared.path, SHORT);
         shared
     }

@@ -4,8 +4,10 @@
 
 mod domain_classes;
 mod domain_lifecycle;
+mod event_log;
 mod migration_client;
 mod migration_model;
 mod migration_races;
+mod migration_repair;
 mod migration_replication;
 mod migration_support;

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 /// Long enough for a gateway to find the rules, and to deliver a few changes.
 const SETTLE: Duration = Duration::from_secs(30);
+const WRITTEN: &str = "x-amz-meta-hayloft-written";
 
 impl World {
     async fn set_rules(&self, with_deletions: bool) {
@@ -47,14 +48,14 @@ impl World {
         delivery::start(&self.gateways[gateway], Options::default())
     }
 
-    async fn replicate(&self, with_deletions: bool) -> Delivery {
+    pub(crate) async fn replicate(&self, with_deletions: bool) -> Delivery {
         self.set_rules(with_deletions).await;
         let delivery = self.deliver(1);
         sleep(SETTLE).await;
         delivery
     }
 
-    async fn write(&self, key: &str, content: &[u8]) {
+    pub(crate) async fn write(&self, key: &str, content: &[u8]) {
         put(&self.gateways[0], &self.bucket, key, content).await.unwrap();
     }
 
@@ -321,7 +322,7 @@ async fn a_multipart_object_keeps_its_etag_or_gets_a_mark() {
         world.replicate(false).await;
         let copy = world.other.state.lock().keys["k"][0].clone();
         assert_eq!(
-            (copy.etag == done.etag, copy.metadata.is_empty()),
+            (copy.etag == done.etag, copy.metadata.keys().eq([WRITTEN])),
             (has_standard_etags, has_standard_etags)
         );
         assert_eq!(world.verify_replica(true).await, all_equal(1));
@@ -408,7 +409,15 @@ async fn events_that_come_back_with_restored_metadata_spare_newer_copies() {
             world.replication_status().await.failures[0].contains("written: the replica's copy is newer")
         );
         for (key, _) in &newer {
-            replicate::repair(&world.gateways[0], world.bucket.clone(), key, None).await.unwrap();
+            replicate::repair(
+                &world.gateways[0],
+                world.bucket.clone(),
+                key,
+                None,
+                replicate::Authority::Operator,
+            )
+            .await
+            .unwrap();
         }
         sleep(SETTLE).await;
         assert_eq!(world.other.objects(), newer.into());
@@ -491,16 +500,30 @@ async fn expiry_waits_for_the_replica_and_what_vanishes_unsent_is_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repair_refuses_a_corrupt_copy() {
-    let world = World::new(13, false).await;
-    world.write("k", &noise(5000, 1)).await;
-    world.replicate(false).await;
-    let repair = || replicate::repair(&world.gateways[0], world.bucket.clone(), "k", Some(VersionName::Null));
-    assert_eq!(repair().await.unwrap(), 5000);
-    assert_eq!(world.verify_replica(true).await, all_equal(1));
-    world.other.state.lock().keys.get_mut("k").unwrap()[0].body.as_mut().unwrap()[7] ^= 1;
-    assert!(repair().await.unwrap_err().to_string().contains("does not match"));
-    assert_eq!(world.verify_replica(true).await.different, ["k: the contents differ"]);
+async fn a_copy_carries_the_stamp_of_the_last_write_even_if_its_contents_were_there_already() {
+    for is_deleted in [false, true] {
+        let world = World::new(16, false).await;
+        let stamps = async || {
+            let head = world.gateways[0].objects.head(&world.bucket, "k", None).await.unwrap();
+            let copy = world.other.state.lock().keys["k"][0].metadata[WRITTEN].clone();
+            (copy, head.stamp.micros.to_string())
+        };
+        world.write("k", b"A").await;
+        world.replicate(true).await.stop().await;
+        let (first_copy, first_write) = stamps().await;
+        assert_eq!(first_copy, first_write);
+        if is_deleted {
+            world.remove("k").await
+        } else {
+            world.write("k", b"B").await
+        }
+        world.write("k", b"A").await;
+        sleep(SETTLE).await;
+        world.deliver(0);
+        sleep(SETTLE).await;
+        let (copy, write) = stamps().await;
+        assert!(copy == write && write != first_write, "{copy} {write} {first_write}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

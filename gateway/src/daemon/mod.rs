@@ -233,6 +233,7 @@ pub async fn run(
         biased;
         result = &mut stop => {
             ports.close().await;
+            core.gateway.events.close(&core.gateway.items).await;
             return result;
         }
         () = released => {}
@@ -270,6 +271,7 @@ async fn shut_down(core: &Core, ports: &Ports, delivery: Delivery, delay: Durati
         lease::release_all(&core.gateway).await;
     };
     tokio::join!(drain, hand_over);
+    core.gateway.events.close(&core.gateway.items).await;
     if let Some(log) = &ports.access_log {
         log.flush().await;
     }

@@ -14,7 +14,8 @@ use serde_json::{Map, Value, json};
 pub const PATH: &str = "/v2/openapi.json";
 
 const DESCRIPTION: &str = "Dates are RFC 3339 strings and sizes are bytes. Fields and endpoints marked *extension* are \
-    Hayloft's additions to version 2 of Garage's admin API. Every endpoint accepts the query parameter `extended`.";
+    Hayloft's additions to version 2 of Garage's admin API. Every endpoint accepts the query parameter `extended`. \
+    Endpoints that make a change refuse parameters that are not listed.";
 
 /// The whole document.
 pub fn document() -> Value {
@@ -48,6 +49,11 @@ pub fn document() -> Value {
             }},
         },
     })
+}
+
+/// Whether the document lists this query parameter for the endpoint.
+pub fn has_parameter(endpoint: Endpoint, name: &str) -> bool {
+    name == "extended" || Operation::of(endpoint).parameters.iter().any(|parameter| parameter.name == name)
 }
 
 fn operation(endpoint: Endpoint, generator: &mut SchemaGenerator) -> Value {

@@ -162,13 +162,17 @@ pub struct ReplicaComparison {
     pub next: Option<String>,
 }
 
+/// The error code of RepairObject for a version that is not lost.
+pub const VERSION_IS_READABLE: &str = "VersionIsReadable";
+
 /// Request of RepairObject: downloads one object from the bucket's replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepairObject {
     pub bucket_id: BucketId,
     pub key: String,
-    /// The id of a version whose blocks are lost, or `"null"`. It gets its content back, and nothing else changes. If omitted, the
+    /// The id of a version whose blocks are lost, or `"null"`. It gets its content back, and nothing else changes. A version that
+    /// can be read is refused with `VersionIsReadable`, and a locked one whose ETag cannot check the content needs `consent`. If omitted, the
     /// replica's object becomes the current one here, provided that VerifyReplica would list it as `restorable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

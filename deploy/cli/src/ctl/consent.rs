@@ -23,18 +23,29 @@ pub(super) async fn post<T: DeserializeOwned>(
     file: Option<&Path>,
 ) -> anyhow::Result<(Value, T)> {
     let query = Vec::from_iter(node.map(|node| ("node", node)));
-    let owner = match client.post_as(endpoint, &query, body).await {
-        Err(ClientError::Refused { code, .. }) if code == "NeedsRecoveryKey" => {
-            recovery_key::read(file).map(|key| Owner::of_key(&key)).map_err(Into::into)
+    match client.post_as(endpoint, &query, body).await {
+        Err(ClientError::Refused { code, .. }) if is_required(&code) => {
+            let owner = owner(client, &code, file)
+                .context("nothing was changed, because versions under COMPLIANCE retention could be lost")?;
+            client.post_as_owner(&owner, (endpoint, node), body).await
         }
-        Err(ClientError::Refused { code, .. }) if code == "NeedsClusterSecret" => secret(client, file)
-            .map(|secret| Owner::of_secret(&secret))
-            .context("this needs the cluster's secret: pass --rpc-secret-file, or set HAYLOFT_RPC_SECRET"),
-        result => return Ok(result?),
-    };
-    let owner =
-        owner.context("nothing was changed, because versions under COMPLIANCE retention could be lost")?;
-    client.post_as_owner(&owner, (endpoint, node), body).await
+        result => Ok(result?),
+    }
+}
+
+/// Whether an error code asks for the owner's signature.
+pub(super) fn is_required(code: &str) -> bool {
+    matches!(code, "NeedsRecoveryKey" | "NeedsClusterSecret")
+}
+
+/// Reads the credential that such a `code` asks for.
+pub(super) fn owner(client: &Client, code: &str, file: Option<&Path>) -> anyhow::Result<Owner> {
+    if code == "NeedsRecoveryKey" {
+        return Ok(Owner::of_key(&recovery_key::read(file)?));
+    }
+    let secret = secret(client, file)
+        .context("this needs the cluster's secret: pass --rpc-secret-file, or set HAYLOFT_RPC_SECRET")?;
+    Ok(Owner::of_secret(&secret))
 }
 
 fn secret(client: &Client, file: Option<&Path>) -> anyhow::Result<RpcSecret> {

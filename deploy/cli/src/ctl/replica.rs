@@ -1,20 +1,26 @@
 //! `hayloft bucket verify` and `bucket repair`: checks a bucket's replica, and fetches lost objects back from it.
 
+use super::consent;
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
 use super::origin::{differences, next_cursor, truncated_section};
 use super::report::Report;
 use super::table::printable;
-use crate::client::Client;
+use crate::client::{Client, ClientError};
+use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::BucketId;
 use hayloft_common::{errln, terminal};
-use hayloft_proto::admin::{Endpoint, RepairObject, RepairedObject, ReplicaComparison, VerifyReplica};
+use hayloft_proto::admin::{
+    Endpoint, RepairObject, RepairedObject, ReplicaComparison, VERSION_IS_READABLE, VerifyReplica,
+};
+use hayloft_proto::roster::consent::Owner;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The maximum number of verifications after a repair. Several may be needed, because a lost block is still reported until the nodes have
@@ -40,9 +46,13 @@ pub struct RepairOptions {
     /// After a restore or a purge: fetch the objects that only the replica has, or that are newer there
     #[arg(long, requires = "bucket")]
     missing: bool,
-    /// Confirm --missing, which replaces objects and can bring deleted ones back
+    /// Confirm --missing, which replaces objects and can bring deleted ones back, or the repair of locked versions that cannot be checked
     #[arg(long)]
     yes: bool,
+    /// File that holds the recovery key, or the secret of a cluster that has none. Trusts the replica with locked versions whose ETag
+    /// cannot check its content [default with --yes: HAYLOFT_RECOVERY_KEY or a prompt; HAYLOFT_RPC_SECRET or this machine's rpc_secret]
+    #[arg(long, value_name = "FILE", visible_alias = "rpc-secret-file")]
+    recovery_key_file: Option<PathBuf>,
 }
 
 /// An entry of `lostObjects` in the report of `hayloft verify`.
@@ -113,10 +123,10 @@ fn show_replica(comparison: &ReplicaComparison, restorable: usize, bucket: &str)
 }
 
 pub(super) async fn repair(client: &Client, options: &RepairOptions) -> anyhow::Result<Report> {
-    let Some(name) = &options.bucket else { return repair_damaged(client, None).await };
+    let Some(name) = &options.bucket else { return repair_damaged(client, None, options).await };
     let bucket_id = find_exact_bucket(client, name).await?.1.id;
     if !options.missing {
-        return repair_damaged(client, Some(bucket_id)).await;
+        return repair_damaged(client, Some(bucket_id), options).await;
     }
     let mut keys = Vec::new();
     compare(client, bucket_id, false, |page| keys.extend(page)).await?;
@@ -127,11 +137,15 @@ pub(super) async fn repair(client: &Client, options: &RepairOptions) -> anyhow::
         confirm(false, &format!("fetch {} objects, {effect}", keys.len()))?;
     }
     let requests = keys.into_iter().map(|key| (name.clone(), RepairObject { bucket_id, key, version: None }));
-    Ok(fetch(client, requests.collect()).await)
+    Ok(fetch(client, requests.collect(), options).await)
 }
 
 /// Repairs the versions that a verification of the cluster finds unreadable.
-async fn repair_damaged(client: &Client, bucket_filter: Option<BucketId>) -> anyhow::Result<Report> {
+async fn repair_damaged(
+    client: &Client,
+    bucket_filter: Option<BucketId>,
+    options: &RepairOptions,
+) -> anyhow::Result<Report> {
     errln!("Verifying the cluster to find the lost objects.");
     let mut verified = operate::verify(client, &Verify::default()).await?;
     let mut requests = Vec::new();
@@ -150,7 +164,7 @@ async fn repair_damaged(client: &Client, bucket_filter: Option<BucketId>) -> any
         }
     }
     let has_losses = !requests.is_empty();
-    let mut report = fetch(client, requests).await;
+    let mut report = fetch(client, requests, options).await;
     // Verify again, because the cluster is reported as unhealthy until a verification passes.
     for _ in 0..MAX_REVERIFICATIONS {
         if has_losses && report.refusal.is_none() && verified.refusal.is_some() {
@@ -171,13 +185,14 @@ async fn repair_damaged(client: &Client, bucket_filter: Option<BucketId>) -> any
 }
 
 /// Sends each repair request; the bucket name is for messages. One failure does not stop the others.
-async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>) -> Report {
+async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>, options: &RepairOptions) -> Report {
     let (client, total, mut bytes, mut failures) = (client.without_timeout(), requests.len(), 0, Vec::new());
+    let mut owner = None;
     for (number, (bucket, request)) in (1_usize..).zip(requests) {
         let name = format!("{bucket}/{}", request.key);
         errln!("Fetching {number} of {total}: {}", printable(&name));
-        match client.post_as::<RepairedObject>(Endpoint::RepairObject, &[], &request).await {
-            Ok((_, repaired)) => bytes += repaired.bytes,
+        match fetch_one(&client, &request, options, &mut owner).await {
+            Ok(repaired) => bytes += repaired.bytes,
             Err(error) => failures.push(format!("{name}: {error:#}")),
         }
     }
@@ -189,6 +204,35 @@ async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>) -> Report
     );
     let refusal = (!failures.is_empty()).then(|| format!("{} objects were not repaired", failures.len()));
     Report { json: json!({ "repaired": repaired, "bytes": bytes, "failures": failures }), text, refusal }
+}
+
+/// Sends one request, with the owner's signature if the gateway asks for it. `owner` keeps the credential, so that it is read once.
+async fn fetch_one(
+    client: &Client,
+    request: &RepairObject,
+    options: &RepairOptions,
+    owner: &mut Option<Owner>,
+) -> anyhow::Result<RepairedObject> {
+    const UNCHECKED: &str = "it is locked, and its ETag cannot check the replica's content";
+    let code = match client.post_as(Endpoint::RepairObject, &[], request).await {
+        // The repair of another version has brought back the blocks that both share.
+        Err(ClientError::Refused { code, .. }) if code == VERSION_IS_READABLE => {
+            return Ok(RepairedObject::default());
+        }
+        Err(ClientError::Refused { code, .. }) if consent::is_required(&code) => code,
+        result => return Ok(result?.1),
+    };
+    let file = options.recovery_key_file.as_deref();
+    // A key that happens to be on this machine must not vouch for a replica that any operator can have chosen.
+    anyhow::ensure!(
+        options.yes || file.is_some(),
+        "{UNCHECKED}. If you trust the replica that `hayloft bucket feed` names, repeat the command with --recovery-key-file, or with --yes to be asked for the recovery key"
+    );
+    let owner = match owner {
+        Some(owner) => owner,
+        None => owner.insert(consent::owner(client, &code, file).context(UNCHECKED)?),
+    };
+    Ok(client.post_as_owner(owner, (Endpoint::RepairObject, None), request).await?.1)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use super::FULL_SCOPE;
 use super::inventory::InventoryEntry;
-use crate::changes::is_read_only;
+use crate::action::is_read_only;
 use crate::health::removed_gateway_can_reach_quorum;
 use crate::state::AdminCaller;
 use crate::{Admin, AdminError, AdminResult, Call};

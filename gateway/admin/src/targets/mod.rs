@@ -4,6 +4,7 @@
 mod settings;
 
 use super::buckets::no_such_bucket;
+use super::changes::MAX_NAMED_BUCKETS;
 use super::{Admin, AdminError, Call};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
@@ -183,7 +184,9 @@ impl Admin {
             Destination::Store(store) => drop(self.gateway.overlay.connect(&store.bucket("bucket"))?),
         }
         let info = usage.info(name, &target);
+        call.record_details(info.buckets.iter().take(MAX_NAMED_BUCKETS).map(|bucket| bucket.name.clone()));
         self.gateway.control.set_target(name, Some(target)).await?;
+        call.record_begun();
         Ok(TargetInfo { paused: self.gateway.control.target_pause(name).await?.is_some(), ..info })
     }
 

@@ -208,14 +208,6 @@ impl Api for S3 {
                 ));
                 return Ok(reply.response(response.await?));
             }
-            let change = operation.changes_bucket().then(|| {
-                let requester = &request.requester;
-                let without_key =
-                    if requester.is_operator() { "the operator" } else { "an anonymous caller" };
-                let actor =
-                    requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
-                (actor, operation.describe_change(&request.bucket))
-            });
             let key = request.requester.caller.key.clone();
             self.check_unambiguous(&head.method, &head.host, &request).await?;
             let mut outcome =
@@ -228,11 +220,7 @@ impl Api for S3 {
             {
                 error.message = format!("{}. {hint}", error.message.trim_end_matches('.'));
             }
-            let response = outcome?;
-            if let Some((actor, description)) = change {
-                self.gateway.events.record_change(&actor, description);
-            }
-            Ok(response)
+            outcome
         })
     }
 

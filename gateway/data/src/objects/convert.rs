@@ -21,8 +21,8 @@ use hayloft_common::boxed;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _, Slot,
-    StorageClass, UploadRow, index_partition_key, placement_hash_of,
+    BlockEntry, BlockOwner, Lock, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _,
+    Slot, StorageClass, UploadRow, index_partition_key, placement_hash_of,
 };
 use hayloft_common::sealing::placement_hash_of_row;
 use hayloft_proto::message::table::RowBytes;
@@ -40,6 +40,10 @@ fn has_plain_blocks(version: &ObjectVersion) -> bool {
     version.detail.as_ref().is_some_and(|detail| detail.data.has_plain_blocks())
 }
 
+fn lock_of(version: &ObjectVersion) -> Lock {
+    version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
+}
+
 /// Replaces a version's blocks, provided that they have not changed since `source` was read.
 struct SwapBlocks<'a> {
     objects: &'a Objects,
@@ -53,6 +57,8 @@ struct SwapBlocks<'a> {
     referenced: ReferencedBlocks,
     /// Whether an attempt with this `blocks_id` was sent.
     is_id_used: bool,
+    /// If set, the swap also requires that the version still has this lock.
+    lock: Option<Lock>,
 }
 
 impl SwapBlocks<'_> {
@@ -60,6 +66,9 @@ impl SwapBlocks<'_> {
     fn swapped(&self, mut row: ObjectRow) -> Option<ObjectRow> {
         let ObjectState::Live(version) = &mut row.state else { return None };
         if (version.id, version.blocks_id()) != (self.source.id, self.source.blocks_id()) {
+            return None;
+        }
+        if self.lock.is_some_and(|lock| lock != lock_of(version)) {
             return None;
         }
         version.extension.blocks_id = Some(self.blocks_id);
@@ -134,6 +143,7 @@ impl Objects {
             class,
             referenced,
             is_id_used: false,
+            lock: None,
         };
         Ok(match self.rows.run_write(shard, key, &mut plan).await? {
             Outcome::Committed(_) => Conversion::Encrypted,
@@ -141,8 +151,8 @@ impl Objects {
         })
     }
 
-    /// Replaces a version's lost blocks with the content in `body`. The caller must guarantee that wrong content is rejected,
-    /// either by an error from `body` or by `checks`.
+    /// Replaces a version's lost blocks with the content in `body`. The caller must guarantee that they are lost, and that wrong content is
+    /// rejected, either by an error from `body` or by `checks`. What it accepts depends on the lock, so a change of the lock is a conflict.
     #[boxed]
     pub async fn replace_blocks(
         &self,
@@ -186,6 +196,7 @@ impl Objects {
             class,
             referenced,
             is_id_used: false,
+            lock: Some(lock_of(source)),
         };
         match self.rows.run_write(shard, key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),

@@ -32,7 +32,7 @@ impl Entropy for Seeded {
 
 pub(crate) struct World {
     pub(crate) env: Env,
-    replicas: Arc<Replicas>,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) bucket: Arc<Bucket>,
     pub(crate) gateways: Vec<Arc<Gateway>>,
     fills: [Option<TaskHandle>; 2],

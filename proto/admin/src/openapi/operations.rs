@@ -55,7 +55,7 @@ const FORCE_ROLES: Parameter = optional("force", "boolean", "Give new roles even
 const CONSENT: Parameter = optional(
     "consent",
     "string",
-    "The owner's signature of this request, which the `hayloft` command adds if `COMPLIANCE` retention is at stake.",
+    "The owner's signature of this request, which the `hayloft` command adds if locked versions are at stake.",
 );
 const REPLACE_SECRET: Parameter = optional(
     "replaceSecret",
@@ -368,6 +368,7 @@ impl Operation {
                 .body::<api::VerifyReplica>(),
             E::RepairObject => TARGETS
                 .op::<api::RepairedObject>("Fetch a lost object from the bucket's replica")
+                .query(&[CONSENT])
                 .body::<api::RepairObject>(),
             E::ListTargets => TARGETS.op::<Vec<api::TargetInfo>>("List the targets"),
             E::GetTargetInfo => TARGETS.op::<api::TargetInfo>("Get a target").query(&[TARGET]),

@@ -2,6 +2,7 @@
 
 pub(super) mod acl;
 pub(super) mod attributes;
+mod audit;
 mod authorized;
 pub(super) mod bucket;
 mod context;
@@ -82,6 +83,7 @@ pub(super) async fn run(
         .changes_objects()
         .then(|| cause::of(client_operation.name, &cx.request))
         .transpose()?;
+    let change = audit::BucketChange::of(&cx);
     let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
         (Function::NoBucket(function), _) => function(cx),
         (Function::OnBucket(function), Some(bucket)) => {
@@ -92,6 +94,9 @@ pub(super) async fn run(
     };
     if permit.as_ref().is_some_and(|permit| permit.is_create_only()) {
         running = deny_overwrite(running);
+    }
+    if let Some(change) = change {
+        running = change.record(running);
     }
     if let Some(cause) = cause {
         // Attach the event cause to the future, so that it still applies when a keep-alive body continues the operation.

@@ -20,7 +20,7 @@ mod verify;
 mod worker;
 
 pub(crate) use expiry::ExpiryGuard;
-pub use repair::repair;
+pub use repair::{Authority, RepairError, repair};
 pub use state::status;
 pub use verify::verify;
 
