@@ -12,11 +12,14 @@ import pytest
 import released_0_2
 import released_0_3
 import released_0_4
+import released_0_5
 from conftest import BIN
 from hostile_store import HostileStore
 from released import look
 from released_home import Home
-from test_server import KEY, USER, NewServer, new_server
+from shares import eventually
+from test_restore import objects
+from test_server import KEY, USER, NewServer, Server, new_server
 
 __all__ = ["new_server"]
 ARCHIVES = sorted((pathlib.Path(__file__).parent / "released").glob("*.tar.xz"))
@@ -69,14 +72,21 @@ def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, o
             released_0_2.check_work_continues(home, origin)
 
 
-@pytest.mark.parametrize("is_moved", [False, True])
-def test_a_server_directory_of_0_4_starts(new_server: NewServer, tmp_path: pathlib.Path, is_moved: bool) -> None:
-    subprocess.run(["tar", "-xf", ARCHIVES[3], "-C", tmp_path], check=True)
-    server, held = new_server(), json.loads((tmp_path / "held.json").read_text())
+def unpack_server(archive: pathlib.Path, server: Server) -> Any:
+    """Gives the server an archived directory, with its own ports and path. Returns what the archive says about it."""
+    subprocess.run(["tar", "-xf", archive, "-C", server.dir.parent], check=True)
+    held = json.loads((server.dir.parent / "held.json").read_text())
     ports = dict(zip(held["ports"], released_0_4.ports(server), strict=True))
     for file in server.dir.glob("etc/hayloft/*.toml"):
         text = re.sub(r"(?<=:)\d+", lambda port: ports[port[0]], file.read_text())
         file.write_text(text.replace(held["dir"], str(server.dir)))
+    return held
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_a_server_directory_of_0_4_starts(new_server: NewServer, tmp_path: pathlib.Path, is_moved: bool) -> None:
+    server = new_server()
+    held = unpack_server(ARCHIVES[3], server)
     if is_moved:
         original, server.dir = server.dir, tmp_path / "copy"
         subprocess.run(["cp", "-a", original, server.dir], check=True)
@@ -93,5 +103,27 @@ def test_a_server_directory_of_0_4_starts(new_server: NewServer, tmp_path: pathl
         server.stop()
 
 
+def test_a_server_directory_of_0_5_keeps_its_data_and_its_accepted_warnings(new_server: NewServer) -> None:
+    server = new_server()
+    held = unpack_server(ARCHIVES[4], server)
+
+    def check_acceptances() -> None:
+        warnings = released_0_5.warnings(server)
+        for topic in released_0_5.ACCEPTED:
+            assert [warning["isAccepted"] for warning in warnings if topic in warning["what"]] == [True], warnings
+        assert [warning["isAccepted"] for warning in warnings if "HAYLOFT_BUKETS" in str(warning)] == [False], warnings
+        server.run("health", "--strict")
+
+    # Started twice: the first start may migrate what it finds.
+    for _ in range(2):
+        server.stop()
+        s3 = server.start(HAYLOFT_BUKETS="a new mistake").ready().client()
+        assert objects(s3) == released_0_4.OBJECTS
+        eventually(check_acceptances)
+    server.run("bucket", "restore", "photos", "--at", held["point"], "--yes")
+    assert objects(s3) == {**released_0_4.OBJECTS, "deleted": released_0_4.DELETED}
+    server.run("verify")
+
+
 def test_there_is_an_archive_of_each_release() -> None:
-    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz", "0.3.tar.xz", "0.4.tar.xz"]
+    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz", "0.3.tar.xz", "0.4.tar.xz", "0.5.tar.xz"]

@@ -91,7 +91,7 @@ def test_an_upgrade_from_0_1_lets_settings_in_with_the_last_node(own_cluster: Cl
     assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tagging["TagSet"]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5"])
 def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) -> None:
     released = programs_of(release)
     cluster = own_cluster.start(programs=released)
@@ -100,6 +100,23 @@ def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) ->
         with load:
             replace_all(cluster, programs)
         load.check()
+
+
+def test_an_upgrade_from_0_5_dates_each_copy_as_soon_as_its_node_is_upgraded(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
+    first, second, _ = cluster.processes("storage")
+
+    def complete_until(node: dict[str, Any]) -> Any:
+        preview = json.loads(cluster.ctl("meta", "trust", node["node_id"], check=False).stdout)
+        return preview["success"].get(node["node_id"], {}).get("completeUntil")
+
+    cluster.replace(first)
+    # The old gateway must understand the longer report of the new node.
+    wait_for(lambda: cluster.ctl("health", "--strict", check=False).returncode == 0)
+    cluster.replace(cluster.processes("gateway")[0])
+    wait_for(lambda: complete_until(first))
+    assert complete_until(second) is None
+    cluster.ctl("verify")
 
 
 def test_an_upgrade_from_0_4_serves_a_pool_at_once_and_replaces_secrets_last(own_cluster: Cluster) -> None:
