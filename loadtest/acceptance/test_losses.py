@@ -68,6 +68,18 @@ def destroy(server: Server, keep_disk: bool = False) -> None:
         shutil.rmtree(disk(server))
 
 
+def accept_loss(gateway: Server) -> None:
+    """A verification fails for the writes that a forced layout may have lost, until each such warning is accepted."""
+
+    def losses() -> list[str]:
+        warnings = ask(gateway, "status")["health"].get("warningDetails", [])
+        return [warning["id"] for warning in warnings if warning["kind"] == "WritesAbandoned"]
+
+    wait_for(losses)
+    gateway.run("verify", code=1)
+    gateway.run("accept", *losses())
+
+
 def check_recovered(gateway: Server) -> None:
     def is_complete() -> bool:
         nodes = [node for node in ask(gateway, "status")["nodes"] if not node.get("removed")]
@@ -127,6 +139,7 @@ def test_the_last_survivor_continues_with_buckets_and_keys(homes: list[Server], 
     survivor.run("bucket", "list")
     assert "Hayloft is ready" in survivor.log.read_text().partition("Restarting the daemons")[2]
     assert objects(survivor.client()) == FILES
+    accept_loss(survivor)
 
     names, output = [server.dir.name for server in homes], survivor.dir.with_name("tokens")
     words, variables = survivor.command("invite", *names, "--replace", "--apply", "--address", survivor.rpc)
@@ -185,6 +198,8 @@ def test_several_survivors_keep_what_any_of_them_has(new_server: NewServer) -> N
     lyon.run("storage", "force-new-cluster", "--with", ids["paris"], "--yes")
     lyon.start(**FAST)
     paris.start(**FAST).ready()
+    wait_for(lambda: ask(paris, "status")["health"]["storageNodesUp"] == 2)
+    accept_loss(paris)
     eventually(lambda: paris.run("verify"))
     assert objects(paris.client()) == FILES
 

@@ -2,8 +2,8 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, point, recovery,
-    reseal, stale, sync, table,
+    Message, block, bridge, cas, completeness, decode, encode, feed, flow, k2v, membership, operate, point,
+    recovery, reseal, stale, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -46,6 +46,7 @@ fn message_and_reply_encodings_are_stable() {
         cas::ReleasePromises,
         cas::MarkDecided,
         cas::ReadPromises,
+        completeness::ReadCompleteness,
         feed::ReadEvents,
         feed::CountEvents,
         feed::AwaitChange,

@@ -252,7 +252,7 @@ async fn force_new_cluster(
         );
     };
     let (forced, version) = daemon::force_with(config, env, with, yes).await?;
-    for line in forced.lines() {
+    for line in forced.lines().into_iter().chain(forced.completeness_line(env.wall_millis())) {
         outln!("{line}");
     }
     let Some(version) = version else {

@@ -7,9 +7,10 @@ use crate::adoption;
 use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::budget::reserve_of;
 use crate::commit;
+use crate::completeness;
 use crate::data_disks;
 use crate::disk::{Disk, RealDisk};
-use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation};
+use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation, stored_incarnation};
 use crate::limits::{DEFAULT_DISK_RESERVE, DEFAULT_SEGMENT_SIZE, OPEN_SEGMENTS_PER_DISK};
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
@@ -36,6 +37,7 @@ use crate::workers::layout::layout_driver;
 use crate::workers::layout::layout_sync::{self, LayoutSync};
 use crate::workers::layout::partition_drop::{self, PartitionDrop};
 use crate::workers::repair::block_scan::BlockScan;
+use crate::workers::repair::complete_copy;
 use crate::workers::repair::recount::Recount;
 use crate::workers::repair::resync::Resync;
 use crate::workers::repair::scrub::Scrub;
@@ -121,6 +123,8 @@ impl Running {
         let engine = self.node.rows.engine.clone();
         if let Err(error) = checkpoint::advance(&self.node, true).await {
             tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
+        } else if let Err(error) = complete_copy::record_stop(&self.background).await {
+            tracing::warn!(%error, "cannot record that the metadata mirror has every acknowledged write");
         }
         if let Err(error) = self.background.recovery.flush().await {
             tracing::warn!(%error, "the metadata mirror lacks the last changes until the next start");
@@ -164,6 +168,7 @@ pub async fn start_wrapped(
 
     let mut recovery = read_redo_records(&*engine, &blocks, &layout, has_outdated_disk)?;
 
+    completeness::assess_untrusted(&*engine, stored_incarnation(&*engine)?, &layout)?;
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
     let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
     if let Some(reason) = snapshot::untrusted_reason(&*engine)? {

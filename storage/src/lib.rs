@@ -11,6 +11,7 @@ pub mod blocks;
 mod budget;
 pub mod command;
 pub mod commit;
+mod completeness;
 pub mod daemon;
 pub mod data_disks;
 pub mod disk;

@@ -21,7 +21,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::{service, warnings};
 use hayloft_proto_rpc::limits::Limits;
-use hayloft_proto_rpc::message::operate::Repair;
+use hayloft_proto_rpc::message::completeness::LossCause;
 use hayloft_proto_rpc::roster::Roster;
 use hayloft_proto_rpc::roster::file::{RosterFile, SavedRoster};
 use hayloft_proto_rpc::roster::trust::Trust;
@@ -66,7 +66,7 @@ pub(crate) async fn run(
         // Accepting restored metadata starts a verification against the other nodes, so it must wait until all local nodes have started.
         let trust_file = config.metadata_dir.join(TRUST_FILE);
         if trust_file.exists() {
-            on_demand::start(&running.background, Repair::TrustLost).await?;
+            on_demand::trust(&running.background, LossCause::RestoredMachine).await?;
             remove(&trust_file)?;
         }
         tracing::info!(node = %running.node.id, rpc = running.rpc_addr(), "storage node is up");

@@ -191,6 +191,15 @@ impl Client {
         Ok((status, String::from_utf8_lossy(&text).trim().to_owned()))
     }
 
+    /// Calls `GET /status` of a storage daemon.
+    pub async fn node_status<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        let (status, body) = self.send("GET", "/status", &[], Bytes::new()).await?;
+        serde_json::from_slice(&body).map_err(|error| ClientError::InvalidJson {
+            endpoint: "/status",
+            reason: format!("{status}: {error}"),
+        })
+    }
+
     /// Calls a GET endpoint.
     pub async fn get(&self, endpoint: Endpoint, query: &[(&str, &str)]) -> Result<Value, ClientError> {
         self.call(endpoint, query, Bytes::new()).await

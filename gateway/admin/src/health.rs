@@ -22,10 +22,14 @@ pub(crate) mod legacy;
 mod links;
 pub(crate) mod locked;
 #[cfg(test)]
+mod loss_tests;
+mod losses;
+#[cfg(test)]
 mod machine_tests;
 mod model;
 mod monitor;
 mod next_steps;
+mod other_cluster;
 pub(crate) mod problem;
 mod problems;
 pub(crate) mod readiness;
@@ -62,6 +66,7 @@ pub(super) use {
     kind::Kind,
     layout_risks::layout_warnings,
     links::zone_links,
+    losses::unaccepted_losses,
     next_steps::has_live_majority,
     next_steps::next_steps,
     registrar::{AddressScope, choose_registrar},

@@ -1,8 +1,10 @@
 //! Per-node endpoints: forwards a request to the nodes concurrently and collects their responses.
 
+use super::health::unaccepted_losses;
 use super::search::ambiguous;
 use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::block;
+use hayloft_common::date::write_iso;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Loss;
@@ -12,11 +14,12 @@ use hayloft_gateway_data::{DomainError, PurgedVersion};
 use hayloft_proto::admin::{
     BlockDetails, BlockError, BlockVersion, Endpoint, GetBlockInfo, GetWorkerInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType,
-    Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker,
-    WorkerLastError, WorkerList, WorkerState,
+    Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, WRITES_GIVEN_UP,
+    Worker, WorkerLastError, WorkerList, WorkerState,
 };
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Message;
+use hayloft_proto::message::completeness::{Completeness, preview_line};
 use hayloft_proto::message::operate as wire;
 use hayloft_proto::quorum::QuorumError;
 use hayloft_proto::quorum::fetch::{self, Length};
@@ -190,7 +193,9 @@ impl Admin {
         let preview = |id: NodeId| {
             let report = facts.report(id).ok_or_else(|| "the node did not answer".to_owned())?;
             // Any of the node's rows may be missing, so it does not count as a copy.
-            Ok(trust_preview(report.not_serving.len(), facts.loss_without(&[id].into())))
+            let loss = facts.loss_without(&[id].into());
+            let completeness = report.evidence.as_ref().and_then(|evidence| evidence.completeness.as_ref());
+            Ok(trust_preview(report.not_serving.len(), loss, completeness, self.monitor.now_ms()))
         };
         Ok(per_node(nodes.into_iter().map(|id| (id, preview(id)))))
     }
@@ -389,13 +394,48 @@ impl Admin {
                 response.error.insert(*id, "a forced layout has split it from this cluster".to_owned());
             }
         }
+        let is_finished = response.success.values().all(|findings| !findings.running);
+        if let Some(findings) =
+            response.success.values_mut().find(|findings| is_finished && findings.round > 0)
+        {
+            self.add_stated_losses(findings).await;
+        }
         Ok(response)
+    }
+
+    /// The nodes cannot find these losses, because they have no trace of the missing writes.
+    async fn add_stated_losses(&self, findings: &mut Verification) {
+        futures::future::join(self.monitor.poll_nodes(), self.monitor.refresh_acceptances()).await;
+        for loss in unaccepted_losses(&self.monitor.facts()) {
+            *findings.wrong.entry(WRITES_GIVEN_UP.to_owned()).or_default() += 1;
+            let id = loss.id.as_deref().unwrap_or_default();
+            findings
+                .samples
+                .push(format!("{WRITES_GIVEN_UP}: {} To accept this: `hayloft accept {id}`.", loss.text()));
+        }
     }
 }
 
 /// Describes the risk of marking a node's incomplete metadata as complete (`hayloft meta trust`). `loss` is the data that the other nodes
 /// cannot restore, and `waiting` is the number of partitions that the node does not serve.
-fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
+fn trust_preview(
+    waiting: usize,
+    loss: Loss,
+    completeness: Option<&Completeness>,
+    now_ms: u64,
+) -> MetadataTrustPreview {
+    let complete_ms = completeness.and_then(|completeness| completeness.complete_ms);
+    let complete_until = complete_ms.map(write_iso);
+    if waiting > 0 && completeness.is_some_and(|completeness| completeness.is_restored_whole) {
+        let text = "The node was restored to the state in which it stopped, with every write that it acknowledged, so nothing is lost.";
+        let message = vec![text.to_owned()];
+        return MetadataTrustPreview {
+            partitions_waiting: waiting,
+            partitions_at_risk: 0,
+            complete_until,
+            message,
+        };
+    }
     let [at_risk, rows, recent_writes, blocks] =
         [loss.affected, loss.rows, loss.recent_writes, loss.blocks].map(|count| count.min(waiting));
     let mut message = Loss { rows: 0, recent_writes, blocks, ..loss }.lines();
@@ -405,6 +445,7 @@ fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
             loss.partitions
         ));
     }
+    message.extend((waiting > 0).then(|| preview_line(complete_ms, now_ms)));
     let advice = match (waiting, at_risk) {
         (0, _) => "The node serves all its partitions, so nothing is lost.",
         (_, 0) => {
@@ -413,7 +454,7 @@ fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
         _ => "Deleted objects can also reappear. If another node can be brought back, do that instead.",
     };
     message.push(advice.to_owned());
-    MetadataTrustPreview { partitions_waiting: waiting, partitions_at_risk: at_risk, message }
+    MetadataTrustPreview { partitions_waiting: waiting, partitions_at_risk: at_risk, complete_until, message }
 }
 
 fn block_details(info: wire::BlockInfo) -> BlockDetails {
@@ -475,11 +516,21 @@ mod tests {
             (3, total_loss, 3, "lacks is lost in 3 of 8"),
             (8, Loss { affected: 5, recent_writes: 5, ..no_loss }, 5, "Recent writes can be lost in 5 of 8"),
         ] {
-            let preview = trust_preview(waiting, loss);
-            assert!(
-                preview.partitions_at_risk == at_risk && preview.message[0].contains(text),
-                "{preview:?}"
-            );
+            let preview = trust_preview(waiting, loss, None, 0);
+            let message = preview.message.concat();
+            assert!(preview.partitions_at_risk == at_risk && message.contains(text), "{preview:?}");
+            assert_eq!(message.contains("It is unknown up to when"), waiting > 0);
         }
+    }
+
+    #[test]
+    fn trust_preview_dates_the_loss_unless_there_is_none() {
+        let loss = Loss { partitions: 8, affected: 8, rows: 8, ..Loss::default() };
+        let mut node = Completeness { complete_ms: Some(0), ..Completeness::default() };
+        let message = trust_preview(8, loss, Some(&node), 600_000).message.concat();
+        assert!(message.contains("up to 1970-01-01T00:00:00.000Z (10 min ago)"), "{message}");
+        node.is_restored_whole = true;
+        let preview = trust_preview(8, loss, Some(&node), 600_000);
+        assert!(preview.partitions_at_risk == 0 && preview.message[0].ends_with("nothing is lost."));
     }
 }

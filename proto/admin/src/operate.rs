@@ -220,6 +220,9 @@ pub struct MetadataTrustPreview {
     pub partitions_waiting: usize,
     /// An upper bound on how many of the waiting partitions cannot be restored from the other nodes.
     pub partitions_at_risk: usize,
+    /// The time up to which the node was a complete copy, in RFC 3339 format. `null` if that is unknown.
+    #[serde(default)]
+    pub complete_until: Option<String>,
     pub message: Vec<String>,
 }
 
@@ -240,6 +243,9 @@ pub struct Snapshot {
 
 /// Response of GetVerification (*extension*), for each node.
 pub type Verification = Findings;
+
+/// The kind of finding for a loss that an operator has decided on, and not yet accepted. The gateway adds it to the first node's findings.
+pub const WRITES_GIVEN_UP: &str = "writes given up";
 
 /// Response of ListRecoveryPoints (*extension*), for each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -157,6 +157,7 @@ impl Machine {
             recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),
             file_error: applied.file_error,
             warnings: hayloft_common::warnings::current(),
+            complete_ms: first.recovery.completeness.get().complete_ms,
         })
     }
 }

@@ -24,6 +24,9 @@ pub struct HostStatus {
     /// Mistakes in the settings.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Up to when the first node is a complete copy, in milliseconds since the Unix epoch. `null` if that is unknown.
+    #[serde(default)]
+    pub complete_ms: Option<u64>,
 }
 
 /// A node's membership and health, ordered from worst to best.

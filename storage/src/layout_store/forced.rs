@@ -1,6 +1,7 @@
 //! Forces a layout of the surviving nodes after the loss of a majority, and tells beforehand what that loses (`common/docs/data-safety.md`).
 
 use super::{HOLDINGS_KEY, INCARNATION_KEY, LayoutStore, load, stored_incarnation, stored_state};
+use crate::completeness;
 use crate::meta::format::RESTORED_KEY;
 use crate::meta::{Batch, Direction, KeyRange, MetaError, Space, Step, View, range};
 use crate::rounds;
@@ -15,6 +16,7 @@ use hayloft_common::layout::{
 use hayloft_common::limits::REPLICATION_FACTORS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::{TableId, placement_hash_of_block};
+use hayloft_proto_rpc::message::completeness::preview_line;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// More than all starts of a node add to its incarnation.
@@ -31,6 +33,8 @@ pub struct ForcedLoss {
     /// The partitions whose rows were restored from a mirror or a snapshot, and may lack later changes.
     pub outdated: Vec<Partition>,
     pub restored_ms: Option<u64>,
+    /// Up to when this node was a complete copy.
+    pub complete_ms: Option<u64>,
 }
 
 /// Why `force-new-cluster` failed.
@@ -87,6 +91,7 @@ impl ForcedLoss {
             erased,
             outdated,
             restored_ms: None,
+            complete_ms: None,
         }
     }
 
@@ -113,7 +118,18 @@ impl ForcedLoss {
         }
         let restored_ms =
             view.get(Space::Node, RESTORED_KEY)?.and_then(|ms| Some(u64::from_le_bytes(*ms.first_chunk()?)));
-        Ok(Self { restored_ms, ..Self::new(own, with, &layout, &holdings, Vec::from_iter(outdated)) })
+        let complete_ms = completeness::complete_ms(view)?;
+        Ok(Self {
+            restored_ms,
+            complete_ms,
+            ..Self::new(own, with, &layout, &holdings, Vec::from_iter(outdated))
+        })
+    }
+
+    /// The line of the preview that says since when writes can be missing, if any can.
+    pub fn completeness_line(&self, now_ms: u64) -> Option<String> {
+        (self.loss.recent_writes > 0 || !self.outdated.is_empty())
+            .then(|| preview_line(self.complete_ms, now_ms))
     }
 
     /// The preview for the operator.
@@ -184,6 +200,7 @@ impl LayoutStore {
     ) -> Result<u64, ForceError> {
         let invalid = |e: &dyn std::fmt::Display| ForceError::Layout(e.to_string());
         let (before, _) = self.stored_layout().await;
+        let version_before = before.read_layout().version;
         let role =
             |id: &NodeId| Some((*id, Role { witness: false, ..before.current.roles.get(id)?.clone() }));
         let roles: BTreeMap<_, _> =
@@ -224,6 +241,9 @@ impl LayoutStore {
                 rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }
         }
+        let ForcedLoss { loss, outdated, .. } = ForcedLoss::read(&*self.engine, self.own_id, with)?;
+        let (decision, now_ms) = ((self.own_id, version_before), self.env.wall_millis());
+        completeness::record_forced_layout(&*self.engine, decision, (loss, !outdated.is_empty()), now_ms)?;
         let keep_rows = |holdings: &mut Holdings, _: &LayoutRegister| holdings.force(&forced);
         self.store_layout(&forced, keep_rows).await?.map_err(|e| invalid(&e))?;
         Ok(forced.current.version)

@@ -16,9 +16,10 @@ use super::incidents::Incidents;
 use super::points::{OpenPoint, Points};
 use super::schedule::{Point, Schedule};
 use crate::blocks::DiskId;
+use crate::completeness::Tracker;
 use crate::disk::Disk;
 use crate::forecast::{History, Sizes};
-use crate::meta::{Engine as _, MetaError, Space};
+use crate::meta::{Engine as _, MetaError};
 use crate::node::Node;
 use crate::tables::read::has_client_data;
 use futures::future::join_all;
@@ -121,6 +122,8 @@ pub struct Mirror {
     interval_ms: u64,
     retention_ms: u64,
     inner: Mutex<Inner>,
+    /// Saved with each state, so that it never wakes a disk by itself.
+    pub(crate) completeness: Tracker,
     /// Serializes the operations that take a state.
     operation: Arc<tokio::sync::Mutex<()>>,
 }
@@ -161,6 +164,7 @@ impl Mirror {
         };
         let mirror = Arc::new(Self {
             node,
+            completeness: Tracker::open(&*engine)?,
             engine,
             configured: settings.recovery_points,
             interval_ms: settings.recovery_point_interval.as_millis() as u64,
@@ -314,15 +318,6 @@ impl Mirror {
             })
         });
         status
-    }
-
-    pub(crate) fn history(&self) -> History {
-        self.inner.lock().history.clone()
-    }
-
-    /// The number of keys that were written or deleted in a keyspace since the node started.
-    pub(crate) fn writes_to(&self, space: Space) -> u64 {
-        self.engine.writes_to(space)
     }
 
     pub fn point_ids(&self) -> Vec<u64> {
@@ -549,6 +544,7 @@ impl Mirror {
         record.extend(inner.history.to_batch());
         record.extend(inner.incidents.to_batch());
         drop(inner);
+        self.completeness.save(&*self.engine)?;
         let (snapshot, changes) = self.engine.take_changes(record)?;
         // Read the roster after the snapshot, so that it names the key generation of every row in the snapshot.
         let trust = cluster.pool().trust();

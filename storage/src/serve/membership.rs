@@ -6,12 +6,14 @@ use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
 use crate::space::{disk_free, disk_size, divide_shared_space};
+use crate::tables::read::has_client_data;
 use crate::workers::repair::{backlog, block_scan, lag};
 use hayloft_common::layout::{Partition, StagedChanges};
 use hayloft_common::schema::TableId;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::membership::one_way::Direction as LinkDirection;
 use hayloft_proto_rpc::message::block::ShareStats;
+use hayloft_proto_rpc::message::completeness::ReadCompleteness;
 use hayloft_proto_rpc::message::evidence::Evidence;
 use hayloft_proto_rpc::message::membership::{
     AcceptLayout, AnnounceGateway, DeregisterGateway, DiskStatus, Exchange, Inventory, LearnLayout,
@@ -134,17 +136,8 @@ impl Service {
         });
         let has_metadata_space = !matches!(status.metadata, (0, 1..));
         let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);
-        let workers = WorkerInfo::list(&self.background.workers, self.node.env.now());
-        let failing_workers = WorkerInfo::failing(&workers).map(str::to_owned).collect();
         reply(&NodeReport {
-            evidence: Some(Evidence {
-                is_current,
-                isolated_from,
-                failing_workers,
-                warnings: hayloft_common::warnings::current(),
-                devices: self.node.blocks.store.devices(),
-                ..self.background.recovery.incidents()
-            }),
+            evidence: Some(Evidence { is_current, isolated_from, ..self.evidence().await? }),
             hosting,
             space: Some(space),
             status,
@@ -167,6 +160,26 @@ impl Service {
             has_acknowledged_losses: self.background.verification.acknowledged_losses() > 0,
             recovery: Some(self.background.recovery.readable_status().summary(self.node.env.wall_millis())),
         })
+    }
+
+    /// The part of the evidence that does not depend on the rest of the report.
+    async fn evidence(&self) -> Result<Evidence, RpcError> {
+        let now = self.node.env.now();
+        let is_dialled_by_other_cluster = self.foreign_dials.is_persistent(now)
+            && !self.node.rows.blocking(|rows| Ok(has_client_data(&*rows.engine)?)).await?;
+        let workers = WorkerInfo::list(&self.background.workers, now);
+        Ok(Evidence {
+            failing_workers: WorkerInfo::failing(&workers).map(str::to_owned).collect(),
+            warnings: hayloft_common::warnings::current(),
+            devices: self.node.blocks.store.devices(),
+            completeness: Some(self.background.recovery.completeness.get()),
+            is_dialled_by_other_cluster,
+            ..self.background.recovery.incidents()
+        })
+    }
+
+    pub(super) async fn read_completeness(&self, _: Request<ReadCompleteness>) -> HandlerResult {
+        reply(&self.background.recovery.completeness.get())
     }
 
     pub(super) async fn bandwidth(&self, _: Request<ReadBandwidth>) -> HandlerResult {

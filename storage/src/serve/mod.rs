@@ -9,6 +9,7 @@ mod cas;
 mod collect;
 mod feed;
 mod flow;
+mod foreign_dials;
 mod k2v;
 mod membership;
 mod operate;
@@ -31,6 +32,7 @@ use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
 use bytes::Bytes;
+use foreign_dials::ForeignDials;
 use hayloft_common::id::NodeId;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::block::{GetBlock, PutBlock};
@@ -61,6 +63,7 @@ pub struct Service {
     watch_slots: Semaphore,
     leases: Leases,
     rollback_gate: Arc<RollbackGate>,
+    foreign_dials: ForeignDials,
 }
 
 /// A request and the layout epoch at which it was admitted. Its writes must commit at that epoch.
@@ -169,6 +172,9 @@ handlers! {
         ReadRenewals => read_renewals,
         AreQueued => are_queued,
     }
+    completeness {
+        ReadCompleteness => read_completeness,
+    }
     reseal {
         ScanRows => scan_rows,
     }
@@ -239,6 +245,7 @@ impl Service {
             watch_slots: Semaphore::new(MAX_WATCHERS),
             leases: Leases::default(),
             rollback_gate: RollbackGate::new(),
+            foreign_dials: ForeignDials::default(),
         }
     }
 
@@ -307,6 +314,10 @@ impl Handler for Service {
 
     fn disconnected(&self, number: u64) {
         self.node.control.cluster.releases().disconnected(number);
+    }
+
+    fn refused_foreign_member(&self) {
+        self.foreign_dials.record(self.node.env.now());
     }
 
     fn bridge(&self) -> Option<&Bridge> {

@@ -8,7 +8,8 @@ use super::state::findings::Verification;
 use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;
 use crate::commit::Job;
-use crate::meta::Space;
+use crate::completeness::Tracker;
+use crate::meta::{Engine, MetaError, Space};
 use crate::node::Node;
 use crate::recovery::Mirror;
 use crate::snapshot::Snapshots;
@@ -106,6 +107,15 @@ impl Background {
         let is_replica = layout.has_role(self.node.id) && layout.current.parameters.replication_factor > 1;
         is_replica
             && (self.node.blocks.store.has_refused() || self.sync.has_missed_writes.load(Ordering::Relaxed))
+    }
+
+    /// Changes the node's record of completeness on a blocking thread.
+    pub(crate) async fn update_completeness(
+        &self,
+        change: impl FnOnce(&Tracker, &dyn Engine) -> Result<(), MetaError> + Send + 'static,
+    ) -> Result<(), WorkerError> {
+        let mirror = self.recovery.clone();
+        Ok(self.node.rows.blocking(move |rows| Ok(change(&mirror.completeness, &*rows.engine)?)).await?)
     }
 
     /// Asks the recount worker to rebuild the leaf index of a table in a partition.

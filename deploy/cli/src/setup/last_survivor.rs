@@ -9,7 +9,7 @@ use super::install::Installer;
 use super::machine::Machine;
 use super::options::RecoverOptions;
 use super::paths::Kind;
-use super::{adopt, disks, local_api, services, survivors, take_over};
+use super::{adopt, disks, local_api, loss_preview, services, survivors, take_over};
 use crate::client::Client;
 use crate::ctl::{Connection, Signer};
 use crate::{local, recovery_key};
@@ -116,7 +116,8 @@ pub(super) async fn preview(
             write_iso(mirror.state.taken_ms)
         );
     }
-    for line in loss.lines() {
+    let running = installer.machine.node.config.as_ref().filter(|_| used.iter().any(UsedDisk::is_in_use));
+    for line in loss_preview::lines(&loss, running).await {
         errln!("{line}");
     }
     errln!("This revokes the gateways of those machines for good.");

@@ -15,6 +15,7 @@ mod install;
 mod join;
 mod last_survivor;
 mod local_api;
+mod loss_preview;
 mod machine;
 mod names;
 mod neighbours;

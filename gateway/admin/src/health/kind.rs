@@ -171,6 +171,14 @@ kinds! {
         MetadataRolledBack "The metadata of {subject} was rolled back, so recent changes may be lost."
         MetadataRestored "The metadata of {subject} was restored, so recent changes may be lost."
     }
+    "troubleshooting.md#writes-may-be-lost" {
+        WritesAbandoned "{detail} may be lost, because {subject} continued without the other nodes."
+        MetadataTrusted "{detail} may be lost, because the metadata of {subject} was declared complete."
+        MachineRestored "{detail} may be lost, because the metadata of {subject} was restored from the data disks."
+    }
+    "troubleshooting.md#machines-of-another-cluster-keep-dialling" {
+        OtherClusterDials "Machines of another cluster keep dialling {subject}, and this cluster is empty."
+    }
     "recovery-points.md#damaged-points" {
         PointsDamaged "Recovery points on {subject} are damaged."
         PointsLost "Recovery points on {subject} were lost."

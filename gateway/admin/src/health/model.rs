@@ -7,6 +7,7 @@
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
 use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
+use super::losses::unaccepted_losses;
 use super::problem::Problem;
 use super::problems::problems;
 use super::routes::critical_zone;
@@ -219,6 +220,8 @@ fn summary_without_layout(facts: &Facts) -> &'static str {
 fn available_data(facts: &Facts) -> &'static str {
     if facts.reports().any(is_blocked_only_by_staged_rows) {
         "The keys of interrupted uploads may be unreadable. All other data"
+    } else if !unaccepted_losses(facts).is_empty() {
+        "Some writes were given up. The remaining data"
     } else if facts.reports().any(|report| report.has_acknowledged_losses) {
         "Some versions were acknowledged as lost; `hayloft verify` lists them. All other data"
     } else {

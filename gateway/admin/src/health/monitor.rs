@@ -193,7 +193,7 @@ impl Monitor {
     }
 
     /// Without a quorum, the last result stays in use.
-    async fn refresh_acceptances(&self) {
+    pub(crate) async fn refresh_acceptances(&self) {
         if !self.membership.cluster().layout().is_empty()
             && let Ok(Err(error)) = tokio::time::timeout(REPORT_DEADLINE, self.read_acceptances()).await
         {

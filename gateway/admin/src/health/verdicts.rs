@@ -1,6 +1,7 @@
 //! The two sentences that come first in a status: what the data survives, and what the service survives.
 
 use super::facts::{Facts, working_disks, zones_of};
+use super::losses::loss_sentence;
 use super::routes::critical_zone;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Role, Share};
@@ -22,8 +23,9 @@ pub(super) struct PartitionStats {
 
 pub(super) fn verdicts(facts: &Facts, stats: &PartitionStats, redundancy: Redundancy) -> Verdicts {
     let zone_losses = survivable_losses(facts, |id| facts.zone(id));
+    let data = data(facts, zone_losses);
     Verdicts {
-        data: data(facts, zone_losses),
+        data: loss_sentence(facts).into_iter().chain([data]).collect::<Vec<_>>().join(" "),
         service: service(facts, stats, redundancy),
         zone_losses_survived: zone_losses.filter(|_| facts.lost_blocks() == 0).unwrap_or(0),
     }

@@ -7,6 +7,8 @@ use super::feeds::feed_problems;
 use super::hosts::leave_requests;
 use super::kind::Kind;
 use super::layout_risks::layout_risks;
+use super::losses::loss_warnings;
+use super::other_cluster::other_cluster_warning;
 use super::problem::{Problem, Subject};
 use super::problems::connection;
 use super::recovery::recovery_warnings;
@@ -23,7 +25,9 @@ use std::collections::BTreeMap;
 /// All warnings, the most urgent first.
 pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
-    let mut all = recovery_warnings(facts);
+    let mut all = loss_warnings(facts);
+    all.extend(other_cluster_warning(facts));
+    all.extend(recovery_warnings(facts));
     all.extend(failing_workers(facts).chain(feeds).chain(open_review(facts)).map(Warning::fault));
     all.extend(leave_requests(facts));
     all.extend(forecasts(facts).into_iter().map(Warning::notice));

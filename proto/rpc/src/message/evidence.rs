@@ -1,13 +1,15 @@
 //! What a storage node has found out about its own data, for the cluster's health.
 
+use super::completeness::Completeness;
 use hayloft_common::id::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeTuple as _;
+use serde::{Deserialize, Serialize, Serializer};
 use std::time::Duration;
 
 /// A node counts as a copy while every block that it lacks was written less than this long ago.
 pub const MAX_LAG: Duration = Duration::from_mins(1);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Evidence {
     /// The node has compared its rows with its peers since its last outage, and lacks no block older than [`MAX_LAG`].
     pub is_current: bool,
@@ -26,8 +28,55 @@ pub struct Evidence {
     pub devices: Vec<String>,
     /// The other storage nodes that it cannot reach, if they are most of them. It cannot compare its rows then, so `is_current` holds only while
     /// these nodes are down.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub isolated_from: Vec<NodeId>,
+    /// Nodes up to release 0.5 omit it.
+    #[serde(default)]
+    pub completeness: Option<Completeness>,
+    /// The node has no client data, and members of another cluster keep dialling it.
+    #[serde(default)]
+    pub is_dialled_by_other_cluster: bool,
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for Evidence {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            is_current,
+            failing_workers,
+            damaged_points,
+            lost_point,
+            restore,
+            mass_deletion,
+            warnings,
+            devices,
+            isolated_from,
+            completeness,
+            is_dialled_by_other_cluster,
+        } = self;
+        let length = if completeness.is_some() || *is_dialled_by_other_cluster {
+            11
+        } else {
+            8 + usize::from(!isolated_from.is_empty())
+        };
+        let mut fields = serializer.serialize_tuple(length)?;
+        fields.serialize_element(is_current)?;
+        fields.serialize_element(failing_workers)?;
+        fields.serialize_element(damaged_points)?;
+        fields.serialize_element(lost_point)?;
+        fields.serialize_element(restore)?;
+        fields.serialize_element(mass_deletion)?;
+        fields.serialize_element(warnings)?;
+        fields.serialize_element(devices)?;
+        if length >= 9 {
+            fields.serialize_element(isolated_from)?;
+        }
+        if length >= 11 {
+            fields.serialize_element(completeness)?;
+            fields.serialize_element(is_dialled_by_other_cluster)?;
+        }
+        fields.end()
+    }
 }
 
 /// A node without other replicas has continued from an earlier state of its metadata, so later writes may be lost.

@@ -7,6 +7,7 @@
 pub mod block;
 pub mod bridge;
 pub mod cas;
+pub mod completeness;
 pub mod evidence;
 pub mod feed;
 pub mod flow;

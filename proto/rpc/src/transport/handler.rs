@@ -51,6 +51,10 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when the connection of that number has ended, for whatever reason.
     fn disconnected(&self, _number: u64) {}
 
+    /// Called when a handshake fails because the peer is a Hayloft member of another cluster, or expects another node at this address. The peer is
+    /// not authenticated.
+    fn refused_foreign_member(&self) {}
+
     /// The NAT traversal relay, if any. It takes over connections that open with a bridge ticket.
     fn bridge(&self) -> Option<&Bridge> {
         None

@@ -1,13 +1,24 @@
-//! Keeps the record of incidents up to date while the node runs. It is saved with the next state.
+//! What the mirror contributes to the node's reports. The record of incidents is kept up to date here, and saved with the next state.
 
 use super::{Inner, Mirror};
 use crate::blocks::{Location, RetainedCopy};
+use crate::forecast::History;
+use crate::meta::Space;
 use crate::recovery::incidents::Incidents;
 use hayloft_common::hash::Hash;
 use hayloft_proto_rpc::message::evidence::{Evidence, Restore};
 use std::collections::BTreeMap;
 
 impl Mirror {
+    pub(crate) fn history(&self) -> History {
+        self.inner.lock().history.clone()
+    }
+
+    /// The number of keys that were written or deleted in a keyspace since the node started.
+    pub(crate) fn writes_to(&self, space: Space) -> u64 {
+        self.engine.writes_to(space)
+    }
+
     /// The incidents, as part of the node's report.
     pub(crate) fn incidents(&self) -> Evidence {
         let incidents = &self.inner.lock().incidents;

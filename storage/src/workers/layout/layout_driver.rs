@@ -11,6 +11,7 @@
 //! The worker also publishes this node's progress, and makes the node distrust its metadata if that was rolled back
 //! ([`Membership::newer_incarnation`](hayloft_proto_rpc::membership::Membership::newer_incarnation)). It sleeps while nothing changes.
 
+use crate::completeness::Tracker;
 use crate::node::Node;
 use crate::workers::disks::missing_disk;
 use crate::workers::start as start_worker;
@@ -90,6 +91,7 @@ impl Worker<Background> for LayoutDriver {
                 return Ok(Next::After(wait));
             }
             background.recovery.record_rollback(incarnation);
+            background.update_completeness(Tracker::record_rollback).await?;
             missing_disk::mark_all_lost(node, incarnation.saturating_add(1)).await?;
         }
         publish_synced(node);

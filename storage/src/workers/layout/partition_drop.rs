@@ -16,8 +16,8 @@ use super::layout_sync;
 use crate::commit::Job;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::disks::missing_disk;
-use crate::workers::repair::former_members;
 use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use crate::workers::repair::{former_members, table_sync};
 use crate::workers::support::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::id::NodeId;
@@ -91,6 +91,10 @@ impl Worker<Background> for PartitionDrop {
             node.control.layout_store.refilled(partition).await?;
             self.emptied.lock().remove(&partition);
             done += 1;
+        }
+        if !batch.is_empty() && node.control.layout_store.lost().is_empty() {
+            // Only a comparison of all partitions shows that the node is a complete copy again.
+            table_sync::compare_now(background);
         }
         if done > 0 {
             background.workers.wake(layout_sync::NAME);
@@ -199,6 +203,12 @@ impl PartitionDrop {
             return Ok(complete);
         }
         let ready = pull::ready_sources(node, layout, &replicated).await?;
+        if !ready.is_empty() {
+            let now_ms = node.env.wall_millis();
+            background
+                .update_completeness(move |tracker, engine| tracker.record_refill(engine, now_ms))
+                .await?;
+        }
         for partition in ready.keys() {
             if is_outdated() {
                 return Ok(Vec::new());

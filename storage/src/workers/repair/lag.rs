@@ -41,10 +41,20 @@ pub(super) fn is_isolated(node: &Node) -> bool {
 }
 
 fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
+    let env = &background.node.env;
+    let (now_ms, max_age_ms) = (env.wall_millis(), background.sync.allowed_lag(env.now()).as_millis() as u64);
+    lacks_block(background, MAX_EXAMINED, |queued_ms| now_ms.abs_diff(queued_ms) >= max_age_ms)
+}
+
+/// Whether one of the first `limit` queued blocks is missing, and was queued at a time that `is_old` selects. Blocks its thread.
+pub(super) fn lacks_block(
+    background: &Background,
+    limit: usize,
+    is_old: impl Fn(u64) -> bool,
+) -> Result<bool, TablesError> {
     let (node, lost) = (&background.node, background.block_work.lost());
-    let max_age_ms = background.sync.allowed_lag(node.env.now()).as_millis() as u64;
     let (layout, view) = (node.control.cluster.layout(), node.rows.engine.snapshot());
-    let (now_ms, mut examined, mut is_found) = (node.env.wall_millis(), 0, false);
+    let (mut examined, mut is_found) = (0, false);
     // A layout change gives the node blocks to fetch, on which reads do not rely yet.
     let is_served = |block: &Hash| {
         let (read, partition) = (layout.read_layout(), layout.partition_of(&placement_hash_of_block(block)));
@@ -55,7 +65,7 @@ fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
     try_scan(&*view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |_, value| {
         // The resync worker repairs damaged entries. A block that no node has is reported as lost, and is no lag.
         if let Ok(Entry { queued_ms, work: Work::CheckBlock { block } }) = codec::decode(value)
-            && now_ms.abs_diff(queued_ms) >= max_age_ms
+            && is_old(queued_ms)
             && !lost.contains(&block)
             && is_served(&block)
         {
@@ -64,7 +74,7 @@ fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {
                     .is_block_loss_acknowledged(&Overlay::new(&*view), &block)?;
         }
         examined += 1;
-        Ok(if is_found || examined == MAX_EXAMINED { Step::Stop } else { Step::Next })
+        Ok(if is_found || examined == limit { Step::Stop } else { Step::Next })
     })?;
     Ok(is_found)
 }

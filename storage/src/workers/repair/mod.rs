@@ -5,10 +5,12 @@
 //! - Blocks: [`scrub`] verifies checksums, and [`block_scan`] compares the index with references and disks. Both queue what they find
 //!   for [`resync`], which fetches missing blocks and releases unreferenced ones, using `resync_queue`, `resync_window` and
 //!   [`read_ahead`]. [`missing_blocks`] lists the blocks that a partition lacks, and [`backlog`] counts those of the node.
+//! - `lag` decides whether the node is a current copy, and `complete_copy` up to when it is a complete one.
 //! - [`verify`] is the read-only check behind `hayloft verify`.
 
 pub mod backlog;
 pub mod block_scan;
+pub(crate) mod complete_copy;
 mod copy_digest;
 pub(crate) mod former_members;
 pub(crate) mod lag;

@@ -8,7 +8,7 @@
 //! the worker compares only with the nodes that share a partition with this one. It keeps no connections to most of them and cannot detect
 //! their outages directly, so it also compares when such a node restarts or a gossip neighbour becomes reachable again.
 
-use super::{backlog, lag};
+use super::{backlog, complete_copy, lag};
 use crate::node::Node;
 use crate::workers::gc::rollback;
 use crate::workers::support::pull::{self, Source};
@@ -79,6 +79,8 @@ struct Round {
     partitions: VecDeque<Partition>,
     differing: VecDeque<(Partition, Vec<TableId>)>,
     failed: bool,
+    /// When it began, on the wall clock. `None` once it has left out a partition that one of the two nodes does not serve.
+    began_ms: Option<u64>,
 }
 
 impl Round {
@@ -227,6 +229,7 @@ impl Worker<Background> for TableSync {
         };
         if chosen.is_empty() {
             end_catch_up(background).await?;
+            complete_copy::evaluate(background).await?;
             return Ok(Next::After(POLL_INTERVAL));
         }
         let steps = chosen.into_iter().map(|(peer, round)| {
@@ -273,7 +276,9 @@ fn begin(node: &Node, layout: &ActiveLayout, peer: NodeId) -> Round {
     let partitions: VecDeque<Partition> =
         layout.held_by(peer).filter(|p| node.control.is_member(*p)).collect();
     let all = partitions.len();
-    Round { epoch: layout.epoch, all, partitions, differing: VecDeque::new(), failed: false }
+    let common = layout.held_by(peer).filter(|p| layout.holds(node.id, *p)).count();
+    let began_ms = (all == common).then(|| node.env.wall_millis());
+    Round { epoch: layout.epoch, all, partitions, differing: VecDeque::new(), failed: false, began_ms }
 }
 
 /// Does part of a round. A failed comparison or a transient error ends it; other errors only mark it as failed.
@@ -289,7 +294,10 @@ async fn advance_round(
         let chunk: Vec<Partition> =
             round.partitions.drain(..MAX_TOTALS.min(round.partitions.len())).collect();
         match pull::compare(node, source, &chunk).await {
-            Ok(compared) => round.differing.extend(compared.differing),
+            Ok(compared) => {
+                round.began_ms.take_if(|_| !compared.refused.is_empty());
+                round.differing.extend(compared.differing);
+            }
             Err(error) => {
                 report_error(node, peer, &error, report);
                 return Err(());
@@ -299,6 +307,7 @@ async fn advance_round(
     for _ in 0..PULLS_PER_STEP {
         let Some((partition, tables)) = round.differing.pop_front() else { break };
         if !node.control.is_member(partition) {
+            round.began_ms = None;
             continue;
         }
         match pull::pull_tables(background, source, partition, &tables).await {
@@ -311,6 +320,11 @@ async fn advance_round(
                 round.failed = true;
             }
         }
+    }
+    if let Some(began_ms) = round.began_ms.filter(|_| round.is_finished() && !round.failed && round.all > 0)
+        && let Err(error) = complete_copy::record_comparison(background, source, began_ms).await
+    {
+        report_error(node, peer, &error, report);
     }
     Ok(round)
 }
@@ -342,7 +356,14 @@ mod tests {
 
     fn round(partitions: u16) -> Round {
         let partitions: VecDeque<Partition> = (0..partitions).map(Partition).collect();
-        Round { epoch: 1, all: partitions.len(), partitions, differing: VecDeque::new(), failed: false }
+        Round {
+            epoch: 1,
+            all: partitions.len(),
+            partitions,
+            differing: VecDeque::new(),
+            failed: false,
+            began_ms: None,
+        }
     }
 
     fn secs(n: u64) -> Duration {

@@ -1,5 +1,6 @@
 //! State shared by the workers that synchronize rows: which partitions are being worked on, and which syncs were requested.
 
+use super::comparisons::Comparisons;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto_rpc::message::evidence::MAX_LAG;
@@ -23,6 +24,7 @@ pub struct SyncState {
     pub(crate) has_missed_writes: AtomicBool,
     /// The rows have been compared with a peer's since the node started, or was last isolated.
     is_compared: AtomicBool,
+    pub(crate) comparisons: parking_lot::Mutex<Comparisons>,
     /// When blocks were last queued that may have been written long before.
     old_blocks_at: parking_lot::Mutex<Option<Duration>>,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.

@@ -9,7 +9,8 @@ use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::errln;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    Endpoint, LaunchRepairOperation, ListWorkersRequest, PerNode, RepairType, Verification, Worker,
+    Endpoint, LaunchRepairOperation, ListWorkersRequest, PerNode, RepairType, Verification, WRITES_GIVEN_UP,
+    Worker,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -313,6 +314,8 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
             "Unless `hayloft status` names a node or disk that may have them, the cluster cannot rebuild the lost blocks; `hayloft block purge` gives them up."
         } else if has_finding(NEEDS_UNREACHABLE_NODE) {
             "Bring the node back, then verify again."
+        } else if problems_by_kind(responses).get(WRITES_GIVEN_UP) == Some(&problem_count) {
+            "What remains is intact, but writes were given up. The verification fails until that is accepted."
         } else {
             "Run `hayloft repair tables` and `hayloft repair blocks`, then verify again."
         };

@@ -47,6 +47,14 @@ impl HandshakeError {
         matches!(self, Self::PeerRefused { .. } | Self::WeRefused { .. })
     }
 
+    /// Whether the caller behaved like a member of another cluster. One that knows a node at this address ends TLS as soon as it sees another key.
+    pub(crate) fn is_from_foreign_member(&self) -> bool {
+        matches!(
+            self,
+            Self::Secure(SecureError::NotExpected) | Self::WeRefused { reason: Refusal::WrongCluster, .. }
+        )
+    }
+
     /// Whether nothing answered at all, as when a site's internet connection is down. A refused connection does not count: the host is up.
     pub(crate) fn is_outage(&self) -> bool {
         match self {

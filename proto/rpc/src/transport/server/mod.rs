@@ -139,6 +139,9 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
     let Shared { secure, member, limits, .. } = &*shared;
     let established = handshake::server((stream, socket_kind), &**secure, member, limits, &mut admit).await;
     drop(handshake_permit);
+    if established.as_ref().is_err_and(HandshakeError::is_from_foreign_member) {
+        shared.handler.refused_foreign_member();
+    }
     let mut established = match established {
         Ok(established) => established,
         // The peer meant to reach another node, which is normal where sites use the same private addresses. The peer reports the failure itself if
