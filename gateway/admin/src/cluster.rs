@@ -39,11 +39,7 @@ impl Admin {
             bridge_only: node.bridge_only,
             removed: node.removed,
             staged_role: staged_role(id),
-            layout_epoch: node
-                .report
-                .as_ref()
-                .filter(|_| node.answered && (node.connected || node.split.is_some()))
-                .map(|report| report.status.epoch),
+            layout_epoch: node.epoch(),
             ..self.node(&layout, id, node.current().map(|report| report.status.clone()))
         };
         Ok(ClusterStatus {

@@ -9,6 +9,7 @@ mod acceptance_tests;
 #[cfg(test)]
 mod advice_tests;
 mod capacity;
+mod choices;
 mod encryption;
 #[cfg(test)]
 mod evidence_tests;

@@ -11,7 +11,7 @@ use hayloft_common::errln;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::is_forced_since;
 use hayloft_proto::admin::{ClusterLayoutHistory, ClusterStatus, Endpoint};
-use hayloft_proto::roster::Choices;
+use hayloft_proto::roster::{Choices, Statement};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ pub(super) async fn run(client: &Client, options: &ChooseOptions) -> anyhow::Res
     if epochs.values().all(is_settled) && !choices.are_in_conflict() {
         if choices.is_chosen(epoch) {
             let text = format!("The layout of {name} is the chosen one already.\n");
-            return Ok(Report::new(wait_until_followed(client, epoch).await?, text));
+            return report(client, epoch, text).await;
         }
         anyhow::ensure!(
             is_forced_since(1, epoch) || choices.abandons(epoch),
@@ -72,7 +72,7 @@ pub(super) async fn run(client: &Client, options: &ChooseOptions) -> anyhow::Res
     check_plan(signer.roster().choices().in_force().eq(choices.in_force()), "to replace another choice")?;
     let nodes = epochs.iter().filter(|(_, other)| **other == epoch).map(|(id, _)| *id).collect();
     let others: Vec<u64> = epochs.into_values().collect();
-    signer.sign(&choices.choose(nodes, epoch, &others, Env::real().wall_millis()))?;
+    signer.sign(&Statement::Choose(choices.choose(nodes, epoch, &others, Env::real().wall_millis())))?;
     for node in signer.import(client).await?.unconfirmed {
         warn(&format!(
             "node {} learns of the choice when it reaches another member ({})",
@@ -83,7 +83,7 @@ pub(super) async fn run(client: &Client, options: &ChooseOptions) -> anyhow::Res
         "The cluster continues with the layout of {name}. The nodes of the other side keep their data. Check the result, and what to do with \
          them:\n  hayloft status\n  hayloft verify\n"
     );
-    Ok(Report::new(wait_until_followed(client, epoch).await?, text))
+    report(client, epoch, text).await
 }
 
 fn preview(status: &ClusterStatus, epochs: &BTreeMap<NodeId, u64>, epoch: u64, choices: &Choices) -> String {
@@ -99,6 +99,23 @@ fn preview(status: &ClusterStatus, epochs: &BTreeMap<NodeId, u64>, epoch: u64, c
         names(true),
         names(false)
     )
+}
+
+/// Reports success only if the gateway can read the chosen side. Keys may have been retired while that side was abandoned.
+async fn report(client: &Client, epoch: u64, text: String) -> anyhow::Result<Report> {
+    let json = wait_until_followed(client, epoch).await?;
+    // The gateway notices retired rows only when it reads them. Its health then names them, as it names any other cause of a failure.
+    let buckets = client.get(Endpoint::ListBuckets, &[]).await;
+    let health = client.cluster_health().await?;
+    let refusal = if health.problem_details.iter().any(|problem| problem.key.kind == "RowsRetired") {
+        Some("the choice is in force, but the keys were rotated after the split, so gateways reject the chosen side's rows. Accept them with \
+              `hayloft rotate --readmit --yes --no-wait`".to_owned())
+    } else {
+        buckets.err().map(|error| {
+            format!("the choice is in force, but its side cannot be read yet ({error}): see `hayloft status`")
+        })
+    };
+    Ok(Report { json, text: if refusal.is_none() { text } else { String::new() }, refusal })
 }
 
 /// Waits until the gateway uses the chosen layout, and returns its layout history.

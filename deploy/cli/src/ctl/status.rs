@@ -343,13 +343,15 @@ fn spool(witness: &WitnessStatus) -> String {
 
 /// Formats the health status, followed by the gateway's summary.
 pub(super) fn verdict(health: &ClusterHealth) -> String {
+    let mut kinds = health.problem_details.iter().map(|problem| problem.key.kind.as_str());
+    let is_split = kinds.any(|kind| matches!(kind, "ChosenLayoutMissing" | "ChoicesConflict"));
     let label = match health.status {
         HealthStatus::Healthy if health.needs_attention => {
             return "NEEDS ATTENTION. All nodes are serving, but see the warnings.".to_owned();
         }
         HealthStatus::Healthy => "healthy",
         HealthStatus::Degraded => "degraded",
-        HealthStatus::Unavailable if health.partitions == 0 => "not set up",
+        HealthStatus::Unavailable if health.partitions == 0 && !is_split => "not set up",
         HealthStatus::Unavailable => "UNAVAILABLE",
     };
     // Gateways before 0.3 send no summary.

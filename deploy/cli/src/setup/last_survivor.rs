@@ -147,7 +147,12 @@ pub(super) async fn continue_alone(
     let mut roster = machine.roster.clone().context("this machine has no roster")?;
     recovery_key::check(key, roster.authority())?;
     let env = Env::real();
-    let choice = roster.choices().choose_survivor(*node, *epoch, env.random_u64(), env.wall_millis());
+    let choice = Statement::Choose(roster.choices().choose_survivor(
+        *node,
+        *epoch,
+        env.random_u64(),
+        env.wall_millis(),
+    ));
     roster = roster.signed(&choice, &key.root_key())?;
     let names: BTreeSet<String> =
         lost.iter().filter_map(|id| Some(roster.member(*id)?.name.clone())).collect();

@@ -18,6 +18,7 @@ use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
 use hayloft_proto::message::operate::WorkerInfo;
+use hayloft_proto::roster::Choices;
 use hayloft_proto::roster::row_keys::Rejections;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ const BLOCK_BACKLOG: u64 = 1000;
 pub struct Facts {
     pub layout: Arc<ActiveLayout>,
     pub staged: StagedChanges,
+    pub choices: Choices,
     /// Each lost node that the gateways are replacing, with its successor.
     pub replacements: BTreeMap<NodeId, NodeId>,
     /// There is a roster, but `rpc_secret` is still accepted.
@@ -139,6 +141,12 @@ impl NodeFacts {
     /// Its machine's name, or else its host name.
     pub fn name(&self) -> Option<&str> {
         self.machine.as_deref().or(self.hostname.as_deref())
+    }
+
+    /// The epoch of its layout, if it runs. It may be on another side of a split.
+    pub fn epoch(&self) -> Option<u64> {
+        let is_running = self.answered && (self.connected || self.split.is_some());
+        self.report.as_ref().filter(|_| is_running).map(|report| report.status.epoch)
     }
 
     /// Its report, if it is connected and answered the last poll.
@@ -283,6 +291,16 @@ impl Facts {
         // Ignore the colocated node: it was removed together with the gateway, and may still accept its connection.
         let is_isolated = self.nodes.values().all(|node| !node.connected || node.is_colocated);
         is_isolated && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
+    }
+
+    /// Whether a node runs with a layout that the owner has abandoned.
+    pub(super) fn is_abandoned(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).and_then(NodeFacts::epoch).is_some_and(|epoch| self.choices.abandons(epoch))
+    }
+
+    /// Whether this gateway has no layout, although the owner has chosen one.
+    pub(super) fn awaits_chosen_layout(&self) -> bool {
+        self.layout.is_empty() && self.is_any_connected() && self.choices.in_force().next().is_some()
     }
 
     /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
@@ -435,8 +453,8 @@ impl Facts {
     /// Whether a node without a role is unreachable, and may have kept data that the members lack.
     pub(super) fn may_have_last_copies(&self, id: NodeId) -> bool {
         let lacks_blocks = |report: &NodeReport| report.lost_blocks + stuck_blocks(report) > 0;
-        self.former_member(id)
-            .is_some_and(|node| !node.connected && (node.split.is_some() || self.reports().any(lacks_blocks)))
+        let is_needed = self.awaits_chosen_layout() || self.reports().any(lacks_blocks);
+        self.former_member(id).is_some_and(|node| !node.connected && (node.split.is_some() || is_needed))
     }
 
     /// Whether a connected node without a role has blocks, while the members have lost some.
@@ -457,6 +475,9 @@ impl Facts {
     /// Explains why applying a first layout would be unsafe, if it would be. Either the cluster already has a layout, or a node has blocks
     /// but no metadata and would garbage-collect them.
     pub fn first_layout_risk(&self) -> Option<String> {
+        if self.awaits_chosen_layout() {
+            return Some("This cluster has a layout that was chosen with the recovery key. Start its nodes, or choose another.".to_owned());
+        }
         if let Some(id) = self.node_with_unaccepted_layout() {
             return Some(format!(
                 "Node {} already has a layout, and a first one would start an empty cluster beside it. Keep its database. This gateway \

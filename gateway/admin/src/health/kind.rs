@@ -67,6 +67,12 @@ kinds! {
         NodeAbandoned "Storage node {subject} refuses this cluster's forced layout, and keeps the data from before."
         ForceUndone "This gateway follows a forced layout that was undone, so it cannot use storage node {subject}."
     }
+    "disaster-recovery.md#choose-a-side-of-a-split-cluster" {
+        SideAbandoned "The cluster is split: nodes with its abandoned data are running, and serve nothing: {detail}."
+        NodeMustRejoin "The cluster is split: storage node {subject} still has the abandoned side, and serves nothing."
+        ChosenLayoutMissing "The cluster is split: the layout of {detail} was chosen with the recovery key, but no running node has it."
+        ChoicesConflict "The cluster is split: several machines were made its last survivor: {detail}."
+    }
     "monitoring.md#read-the-status" {
         NodeCatchingUp "Storage node {subject} is catching up and does not count as a copy yet."
         NodeRefilling "Storage node {subject} is being refilled and does not count as a copy yet."

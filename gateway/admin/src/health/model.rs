@@ -206,6 +206,8 @@ fn tolerated_zone_failures(copies: &[&str], quorum: usize) -> usize {
 fn summary_without_layout(facts: &Facts) -> &'static str {
     if facts.is_recovering {
         "No surviving node has accepted this recovered machine yet."
+    } else if facts.awaits_chosen_layout() {
+        "Requests fail until this gateway has the layout that was chosen with the recovery key."
     } else if facts.node_with_unaccepted_layout().is_some() {
         "The cluster has a layout, but too few storage nodes have confirmed it to this gateway."
     } else if facts.is_any_connected() {

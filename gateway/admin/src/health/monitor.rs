@@ -385,6 +385,7 @@ impl Monitor {
             has_open_review: self.gateway.control.has_open_review(),
             accepted: state.accepted.clone(),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
+            choices: cluster.pool().trust().choices(),
             is_time_disputed: self.membership.is_time_disputed(),
             workers: WorkerInfo::list(self.gateway.workers(), self.now()),
             stopped_gateways: state.stopped_gateways.clone(),

@@ -1,5 +1,6 @@
 //! The cluster's health problems, most severe first, each with advice for the operator.
 
+use super::choices;
 use super::facts::{
     Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_unmounted, is_writable,
     stuck_blocks,
@@ -26,6 +27,7 @@ const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
     let members = || states.iter().filter(|(id, _)| facts.affects_health(**id));
     let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
+    all.extend(choices::problems(facts));
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.reports_by_node();
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
@@ -135,7 +137,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         return Some(problem(Kind::RemovedNodeInLayout, advice));
     }
     if let Some(side) = node.split {
-        return Some(split_problem(facts, facts.subject(id), side));
+        let is_reported = facts.is_abandoned(id) || facts.choices.are_in_conflict();
+        return (!is_reported).then(|| split_problem(facts, facts.subject(id), side));
     }
     if let Some(problem) = lost_bridge_problem(facts, id) {
         return Some(problem);
@@ -216,8 +219,13 @@ fn split_problem(facts: &Facts, node: Subject, side: Split) -> Problem {
         Split::Abandoned => Problem::new(
             Kind::NodeAbandoned,
             node,
-            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise keep that node's \
-             disks and database until you miss nothing: without the database, it erases its blocks. To use them, see \"Fetch blocks from an abandoned node\" in the manual.",
+            format!(
+                "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise {}keep that node's \
+                 disks and database until you miss nothing: without the database, it erases its blocks. To use them, see \"Fetch blocks from an abandoned node\" in the manual.",
+                facts.layout.current.nodes.iter().find(|id| facts.is_machine(**id)).map_or(String::new(), |id| {
+                    format!("run `hayloft layout choose {}`, or a gateway that restarts may go back to the old data. Also ", facts.cli_name(*id))
+                })
+            ),
         ),
     }
 }

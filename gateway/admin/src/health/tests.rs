@@ -102,6 +102,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         has_recovery_key: false,
         setting_warnings: Vec::new(),
         has_open_review: false,
+        choices: hayloft_proto::roster::Choices::default(),
         replacements: BTreeMap::new(),
         accepted: super::Accepted::default(),
     }

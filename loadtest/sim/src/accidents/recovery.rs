@@ -113,7 +113,9 @@ impl<'a> Operator<'a> {
         };
         let words: Vec<&str> = line.split(' ').skip(1).collect();
         match words[..] {
-            ["status"] | ["layout", "history"] | ["block", "errors" | "info"] => return Ok(()),
+            ["status"] | ["layout", "history"] | ["layout", "choose", _] | ["block", "errors" | "info"] => {
+                return Ok(());
+            }
             ["verify", ..] => self.run(Command::Repair(RepairType::Verify)).await?,
             ["block", "retry", ..] => self.run(Command::RetryBlocks).await?,
             ["block", "purge", ..] => self.purge_lost_blocks().await?,

@@ -6,7 +6,6 @@
 
 use super::inventory::LiveVersions;
 use super::recovery::{Confirmed, Operator};
-use super::{REACTION_TIME, RECONNECT_TIME};
 use crate::archive::{BucketClient, Version};
 use crate::clients::{Failure, SimContext};
 use crate::content::read;
@@ -18,6 +17,7 @@ use crate::world::{HostStatus, PARAMETERS, World};
 use anyhow::Context as _;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_gateway::data::DomainError;
+use hayloft_proto::roster::Statement;
 use hayloft_storage::layout_store::LayoutStore;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -30,6 +30,8 @@ use tokio::time::sleep;
 const PROBABILITY: f64 = 0.6;
 /// The time for a gateway to serve, once it and the survivor run.
 const SERVE_TIMEOUT: Duration = Duration::from_mins(4);
+/// The time for a started host to connect, and to exchange rosters.
+const RECONNECT_TIME: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 const DELETED: &str = "deleted after the recovery";
 
@@ -52,7 +54,7 @@ pub(super) struct Plan {
 
 /// The members that have a role in the first gateway's layout.
 fn nodes_with_role(world: &World) -> Vec<HostId> {
-    let layout = super::current_layout(world);
+    let layout = world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout());
     let has_role = |id| layout.as_ref().is_some_and(|layout| layout.current.roles.contains_key(&id));
     let members = world.storage_hosts().filter(|host| world.host_status(*host) == HostStatus::Member);
     members.filter(|host| has_role(world.id(*host))).collect()
@@ -136,7 +138,7 @@ pub(super) async fn run(ctx: &SimContext, plan: &Plan) -> anyhow::Result<()> {
         client.work(*duration).await?;
     }
     world.start(survivor);
-    client.work(REACTION_TIME).await?;
+    client.work(RECONNECT_TIME).await?;
     for host in gateways(world) {
         let read_all = retry(world, async || client.read_all(host).await).await;
         read_all.with_context(|| format!("{} does not serve the survivor's data", world.name(host)))?;
@@ -174,7 +176,7 @@ async fn recover(world: &World, host: HostId) -> anyhow::Result<bool> {
         let mut saved = disk.load()?.context("the survivor has no roster")?;
         let choice =
             saved.roster.choices().choose_survivor(id, layout.epoch, env.random_u64(), env.wall_millis());
-        saved.roster = saved.roster.signed(&choice, &world.root_key())?;
+        saved.roster = saved.roster.signed(&Statement::Choose(choice), &world.root_key())?;
         let epoch = saved.roster.choices().of_survivor(id).context("the choice has no effect")?.epoch;
         store.force_chosen_layout(epoch, world.bug.map(crate::options::planted).unwrap_or_default()).await?;
         disk.install(&saved);

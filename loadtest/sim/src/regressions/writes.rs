@@ -1,8 +1,13 @@
-//! Regression tests for writes that fail although a quorum is healthy.
+//! Regression tests for writes that fail, or never end, although a quorum is healthy.
 
+use crate::clients::BUCKET;
 use crate::knobs::Knobs;
-use crate::quiet::{BLOCK, GATEWAY, QuietCluster, SECOND, put};
+use crate::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, SECOND, put};
+use hayloft_common::schema::{ObjectRow, TableId, index_partition_key};
+use hayloft_common::stamp::HybridClock;
 use hayloft_gateway::data::Precondition;
+use hayloft_proto::message::table::ReadRow;
+use hayloft_proto::quorum::cas::{self, CasCause};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -45,5 +50,31 @@ fn a_put_survives_a_jump_of_its_gateways_clock() {
             let len = BLOCK / 2 + BLOCK * (step as usize % 2);
             tokio::join!(put(&ctx, 0, "key", len, None, Duration::ZERO), jump).0.unwrap();
         }
+    });
+}
+
+/// Both replicas settle the same promise. Each is nearest to itself, and an attempt takes longer than the longest backoff.
+#[test]
+fn two_replicas_that_rewrite_one_row_stop_refusing_each_other() {
+    let change =
+        |knobs: &mut Knobs| (knobs.victims, knobs.versions, knobs.copies, knobs.roles) = (None, false, 2, 2);
+    QuietCluster::with(change).run(|ctx| async move {
+        put(&ctx, 0, "key", 100, Some(Precondition::Absent), Duration::ZERO).await.unwrap();
+        let bucket = ctx.world.running_gateway(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
+        let (partition_key, sort_key) = (index_partition_key(&bucket.id(), 0), ObjectRow::current_key("key"));
+        let row = ReadRow { table: TableId::Object, partition_key, sort_key };
+        let rewrite = async |host| {
+            let node = ctx.world.node(host).unwrap();
+            cas::rewrite(&node.control.cluster, &HybridClock::new(node.env.clone()), row.clone()).await
+        };
+        let mut has_given_up = false;
+        for _ in 0..20 {
+            let both = timeout(MINUTE, futures::future::join_all([0, 1].map(&rewrite))).await.unwrap();
+            has_given_up |= both
+                .iter()
+                .any(|result| result.as_ref().is_err_and(|error| matches!(error.why, CasCause::Contended)));
+        }
+        assert!(has_given_up, "the rewrites did not conflict");
+        rewrite(0).await.unwrap();
     });
 }

@@ -3,7 +3,6 @@
 //! A forced layout skips many epochs, so each side of a split has its own range of epochs. A choice names one range, and abandons the layouts
 //! outside it. It is a roster entry, so it reaches every member, also one that stores nothing, and only the recovery key can make or replace it.
 
-use super::{Roster, Statement};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{forced_epoch, is_forced_since};
@@ -75,35 +74,17 @@ impl Choices {
     }
 
     /// Chooses the layout that `nodes` have at `epoch`. `other_epochs` are those of the other nodes.
-    pub fn choose(
-        &self,
-        nodes: BTreeSet<NodeId>,
-        epoch: u64,
-        other_epochs: &[u64],
-        now_ms: u64,
-    ) -> Statement {
+    pub fn choose(&self, nodes: BTreeSet<NodeId>, epoch: u64, other_epochs: &[u64], now_ms: u64) -> Choice {
         let known = self.0.values().map(|choice| choice.epoch).chain(other_epochs.iter().copied());
         let end =
             known.filter(|other| other.saturating_sub(epoch) > MIN_RANGE).min().map(|next| next - MAX_LAG);
-        Statement::Choose(Choice {
-            nodes,
-            epoch,
-            end,
-            signed_ms: now_ms,
-            replaces: self.0.keys().copied().collect(),
-        })
+        Choice { nodes, epoch, end, signed_ms: now_ms, replaces: self.0.keys().copied().collect() }
     }
 
     /// Chooses the layout that `node`, which is at `epoch`, will force on itself.
-    pub fn choose_survivor(&self, node: NodeId, epoch: u64, random: u64, now_ms: u64) -> Statement {
+    pub fn choose_survivor(&self, node: NodeId, epoch: u64, random: u64, now_ms: u64) -> Choice {
         let highest = self.0.values().map(|choice| choice.epoch).fold(epoch, u64::max);
         let gap = SURVIVOR_GAP * (1 + (random >> 32) % MAX_SURVIVOR_GAPS);
         self.choose([node].into(), forced_epoch(highest.saturating_add(gap), random), &[], now_ms)
-    }
-}
-
-impl Roster {
-    pub fn choices(&self) -> &Choices {
-        &self.state.choices
     }
 }

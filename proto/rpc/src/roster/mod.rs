@@ -260,6 +260,10 @@ impl Roster {
         self.state.secret_retired
     }
 
+    pub fn choices(&self) -> &Choices {
+        &self.state.choices
+    }
+
     pub fn review(&self) -> Option<Review> {
         self.state.review
     }

@@ -1,7 +1,7 @@
 //! Tests which layouts the owner's choices abandon.
 
 use super::{GATEWAY, NODE, ROOT, id, initial_roster, key};
-use crate::roster::{Roster, RosterError};
+use crate::roster::{Roster, RosterError, Statement};
 use hayloft_common::layout::forced_epoch;
 
 const OLD: u64 = 7;
@@ -9,20 +9,25 @@ const FRIEND: u8 = 9;
 
 /// Also returns the survivor's epoch.
 fn with_survivor(roster: &Roster, node: u8, random: u64) -> (Roster, u64) {
-    let statement = roster.choices().choose_survivor(id(node), OLD, random, 0);
+    let statement = Statement::Choose(roster.choices().choose_survivor(id(node), OLD, random, 0));
     let roster = roster.signed(&statement, &key(ROOT)).unwrap();
     let epoch = roster.choices().of_survivor(id(node)).unwrap().epoch;
     (roster, epoch)
 }
 
 fn choosing(roster: &Roster, epoch: u64, others: &[u64]) -> Roster {
-    roster.signed(&roster.choices().choose([id(FRIEND)].into(), epoch, others, 0), &key(ROOT)).unwrap()
+    roster
+        .signed(
+            &Statement::Choose(roster.choices().choose([id(FRIEND)].into(), epoch, others, 0)),
+            &key(ROOT),
+        )
+        .unwrap()
 }
 
 #[test]
 fn only_the_recovery_key_chooses() {
     let roster = initial_roster();
-    let statement = roster.choices().choose_survivor(id(NODE), OLD, 0, 0);
+    let statement = Statement::Choose(roster.choices().choose_survivor(id(NODE), OLD, 0, 0));
     for signer in [NODE, GATEWAY] {
         assert!(matches!(roster.signed(&statement, &key(signer)), Err(RosterError::NotAuthorized)));
     }
