@@ -2,6 +2,7 @@
 
 import json
 import signal
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -137,7 +138,7 @@ def test_a_second_recovery_and_an_early_secret_revive_no_stolen_key(new_server: 
 
 
 def test_a_lost_machine_that_returns_changes_nothing(paris: Machine, new: NewMachine) -> None:
-    lyon, _, spare = add(paris, new("lyon")), add(paris, new("nice")), new("spare")
+    lyon, nice, spare = add(paris, new("lyon")), add(paris, new("nice")), new("spare")
     settle(paris, 3)
     key = paris.ctl("key", "create", "laptop", "--allow-create-bucket")
     paris.s3(key).create_bucket(Bucket="photos")
@@ -151,7 +152,10 @@ def test_a_lost_machine_that_returns_changes_nothing(paris: Machine, new: NewMac
 
     paris.stop()
     wait_for(lambda: "hayloft review" in hayloft(*recover).stdout)
-    assert "resumed" not in text(spare.run("review", "confirm", "--all"))
+    # The nodes connect to a recovered machine one by one, and the confirmation waits for them.
+    nice.stop()
+    threading.Timer(2, nice.launch).start()
+    assert text(spare.run("review", "confirm", "--all")).startswith("Kept, and never paused: key/")
     assert not parsed(hayloft(*recover, "--json"))["changed"]
     assert (spare.ctl("encryption")["generation"], spare.ctl("review")["isOpen"]) == (2, False)
 
@@ -206,4 +210,8 @@ def test_a_removed_gateway_sends_no_alerts(paris: Machine, new: NewMachine) -> N
     for machine in (online, offline):
         machine.stop()
         machine.launch()
-        wait_for(lambda machine=machine: STOPPED in machine.log("gateway").read_text())
+        wait_for(lambda machine=machine: "was removed" in machine.run("status").stdout)
+        status = machine.ctl("status")
+        assert [problem["kind"] for problem in status["health"]["problemDetails"]] == ["GatewayRemoved"]
+        assert not status["health"]["warnings"] and not status.get("nextSteps")
+        assert STOPPED in machine.log("gateway").read_text()

@@ -6,12 +6,18 @@ use super::layout_text::show_warnings;
 use super::report::{Report, warn};
 use super::signer::Signer;
 use super::table::printable;
-use crate::client::Client;
+use crate::client::{Client, ClientError, Parsed};
+use anyhow::Context as _;
 use clap::Subcommand;
 use hayloft_proto::admin::{ConfirmReview, Endpoint, ReviewInfo, ReviewItem};
+use hyper::StatusCode;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const PAUSE_CLIENTS_PROMPT: &str = "start a new review, and refuse all access keys, admin tokens and anonymous requests until you confirm them";
 
 /// Commands about the review.
@@ -38,13 +44,15 @@ pub enum ReviewCommand {
 }
 
 pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> anyhow::Result<Report> {
-    // This also stops `pause-clients` on a gateway of release 0.3, which would accept the signed roster entry and ignore it.
-    let (json, before) = client.get_as(Endpoint::GetReview, &[]).await?;
     match command {
-        None => Ok(Report::new(json, show(&before))),
+        None => {
+            let (json, info) = read_review(client).await?;
+            Ok(Report::new(json, show(&info)))
+        }
         Some(ReviewCommand::Confirm { items, all }) => {
+            let (_, before) = read_review(client).await?;
             let request = ConfirmReview { items: items.clone(), all: *all };
-            let (json, after) = client.post_as(Endpoint::ConfirmReview, &[], &request).await?;
+            let (json, after) = with_quorum(|| client.post_as(Endpoint::ConfirmReview, &[], &request)).await?;
             Ok(Report::new(json, show_confirmed(&before, &after) + &show(&after)))
         }
         Some(ReviewCommand::PauseClients { yes, recovery_key_file }) => {
@@ -54,7 +62,30 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
     }
 }
 
+/// Repeats a call while too few nodes answer. A review follows a recovery, when the nodes are still connecting to the new machine.
+async fn with_quorum<F: Future<Output = Parsed<ReviewInfo>>>(call: impl Fn() -> F) -> Parsed<ReviewInfo> {
+    let deadline = Instant::now() + QUORUM_TIMEOUT;
+    loop {
+        match call().await {
+            Err(ClientError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, .. }) if Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn read_review(client: &Client) -> Parsed<ReviewInfo> {
+    with_quorum(|| client.get_as(Endpoint::GetReview, &[])).await
+}
+
 async fn pause_clients(client: &Client, recovery_key_file: Option<&Path>) -> anyhow::Result<Report> {
+    // A gateway of release 0.3 has no reviews, and would accept the signed entry but ignore it. The pause itself needs no quorum.
+    if let Err(error) = client.get(Endpoint::GetReview, &[]).await
+        && !error.is_transient()
+    {
+        return Err(error.into());
+    }
     let mut signer = Signer::new(client, recovery_key_file).await?;
     signer.pause_clients()?;
     anyhow::ensure!(
@@ -72,7 +103,7 @@ async fn pause_clients(client: &Client, recovery_key_file: Option<&Path>) -> any
             ));
         }
     }
-    let (json, info) = client.get_as(Endpoint::GetReview, &[]).await?;
+    let (json, info) = read_review(client).await.context("clients are paused, but the review cannot be listed")?;
     Ok(Report::new(json, show(&info)))
 }
 
