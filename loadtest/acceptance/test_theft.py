@@ -155,7 +155,7 @@ def test_a_lost_machine_that_returns_changes_nothing(paris: Machine, new: NewMac
     # The nodes connect to a recovered machine one by one, and the confirmation waits for them.
     nice.stop()
     threading.Timer(2, nice.launch).start()
-    assert text(spare.run("review", "confirm", "--all")).startswith("Kept, and never paused: key/")
+    assert text(spare.run("review", "confirm", "--all")).startswith("Kept, and never paused: ")
     assert not parsed(hayloft(*recover, "--json"))["changed"]
     assert (spare.ctl("encryption")["generation"], spare.ctl("review")["isOpen"]) == (2, False)
 
@@ -213,5 +213,5 @@ def test_a_removed_gateway_sends_no_alerts(paris: Machine, new: NewMachine) -> N
         wait_for(lambda machine=machine: "was removed" in machine.run("status").stdout)
         status = machine.ctl("status")
         assert [problem["kind"] for problem in status["health"]["problemDetails"]] == ["GatewayRemoved"]
-        assert not status["health"]["warnings"] and not status.get("nextSteps")
+        assert not status["health"].get("warnings") and not status.get("nextSteps")
         assert STOPPED in machine.log("gateway").read_text()

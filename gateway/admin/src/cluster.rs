@@ -30,6 +30,9 @@ impl Admin {
         }
         next_steps.extend(self.pending_gateway_steps());
         next_steps.extend(self.review_step().await);
+        if facts.is_gateway_removed() {
+            next_steps.clear();
+        }
         let Facts { layout, staged, nodes, .. } = facts;
         let staged_role = |id: NodeId| staged.roles().find(|(node, _)| *node == id)?.1.map(node_role);
         let to_api = |(id, node): (NodeId, NodeFacts)| Node {

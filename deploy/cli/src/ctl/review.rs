@@ -52,7 +52,8 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
         Some(ReviewCommand::Confirm { items, all }) => {
             let (_, before) = read_review(client).await?;
             let request = ConfirmReview { items: items.clone(), all: *all };
-            let (json, after) = with_quorum(|| client.post_as(Endpoint::ConfirmReview, &[], &request)).await?;
+            let (json, after) =
+                with_quorum(|| client.post_as(Endpoint::ConfirmReview, &[], &request)).await?;
             Ok(Report::new(json, show_confirmed(&before, &after) + &show(&after)))
         }
         Some(ReviewCommand::PauseClients { yes, recovery_key_file }) => {
@@ -67,7 +68,9 @@ async fn with_quorum<F: Future<Output = Parsed<ReviewInfo>>>(call: impl Fn() -> 
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
         match call().await {
-            Err(ClientError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, .. }) if Instant::now() < deadline => {
+            Err(ClientError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, .. })
+                if Instant::now() < deadline =>
+            {
                 sleep(RETRY_INTERVAL).await;
             }
             result => return result,
@@ -103,7 +106,8 @@ async fn pause_clients(client: &Client, recovery_key_file: Option<&Path>) -> any
             ));
         }
     }
-    let (json, info) = read_review(client).await.context("clients are paused, but the review cannot be listed")?;
+    let (json, info) =
+        read_review(client).await.context("clients are paused, but the review cannot be listed")?;
     Ok(Report::new(json, show(&info)))
 }
 

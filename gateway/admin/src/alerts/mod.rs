@@ -173,7 +173,10 @@ impl Alerts {
                 report.failed_retries(0);
                 return self.retries.lock().clear();
             }
-            let due = self.due(&tracker);
+            let mut due = self.due(&tracker);
+            if !due.is_empty() && self.monitor.facts().is_gateway_removed() {
+                due.clear();
+            }
             let sent =
                 due.iter().map(|(name, webhook, alert)| self.deliver(name, webhook, alert, &health, report));
             for ((name, _, alert), is_delivered) in due.iter().zip(futures::future::join_all(sent).await) {

@@ -67,6 +67,8 @@ pub struct Facts {
     pub setting_warnings: Vec<String>,
     /// The review after a gateway's removal is not known to be confirmed.
     pub has_open_review: bool,
+    /// This gateway's own roster revokes it.
+    pub is_revoked: bool,
     pub accepted: Accepted,
 }
 
@@ -283,14 +285,14 @@ impl Facts {
         self.nodes.get(&id).is_some_and(|node| node.removed)
     }
 
-    /// Whether this gateway was removed from the cluster. A removed gateway receives no more rosters, so it can detect its removal only
-    /// from the nodes' connection errors.
-    pub(super) fn is_gateway_removed(&self) -> bool {
+    /// Whether this gateway was removed from the cluster. Nodes of release 0.5 do not send it the revocation, so their refusals count too.
+    pub(crate) fn is_gateway_removed(&self) -> bool {
         let mut refusing =
             self.nodes.iter().filter(|(_, node)| !node.removed && node.refusal == Some(Refusal::Removed));
         // Ignore the colocated node: it was removed together with the gateway, and may still accept its connection.
         let is_isolated = self.nodes.values().all(|node| !node.connected || node.is_colocated);
-        is_isolated && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
+        self.is_revoked
+            || is_isolated && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
     }
 
     /// Whether a node runs with a layout that the owner has abandoned.

@@ -57,6 +57,7 @@ kinds! {
         BridgesLost "Storage node {subject} has no public address, and every bridge to it is down: {detail}."
     }
     "layout.md#remove-a-machine" {
+        GatewayRemoved "This gateway no longer belongs to the cluster, so it cannot see its state."
         RemovedNodeInLayout "Machine {subject} was removed, but still has a role in the layout."
     }
     "troubleshooting.md#two-copies-of-a-node-are-running" {

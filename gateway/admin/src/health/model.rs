@@ -10,6 +10,7 @@ use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
 use super::losses::unaccepted_losses;
 use super::problem::Problem;
 use super::problems::problems;
+use super::removal::own_removal;
 use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
 use super::space::{forecast, space_problems};
@@ -45,6 +46,9 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
+    let removal = own_removal(facts);
+    let is_member = removal.is_none();
+    let problems = removal.map_or(problems, |removal| vec![removal]);
     let problems: Vec<_> = problems.into_iter().map(Problem::into_detail).collect();
     let status = status(facts, &stats, !problems.is_empty());
     let members = facts.layout.storage_nodes();
@@ -78,8 +82,11 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
             forecast,
         }
     };
-    let warnings: Vec<_> =
-        warnings(facts).into_iter().map(|warning| warning.into_detail(&facts.accepted)).collect();
+    let warnings: Vec<_> = warnings(facts)
+        .into_iter()
+        .filter(|_| is_member)
+        .map(|warning| warning.into_detail(&facts.accepted))
+        .collect();
     // Omit the feed status during an outage: it cannot be refreshed, and stale data would look current.
     let feeds = facts.feeds.as_deref().filter(|_| status != HealthStatus::Unavailable);
     ClusterHealth {

@@ -383,6 +383,7 @@ impl Monitor {
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             setting_warnings: hayloft_common::warnings::current(),
             has_open_review: self.gateway.control.has_open_review(),
+            is_revoked: cluster.pool().trust().is_removed(),
             accepted: state.accepted.clone(),
             gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
             choices: cluster.pool().trust().choices(),

@@ -1,9 +1,11 @@
-//! The risks of permanently removing a storage node.
+//! The risks of permanently removing a storage node, and what a removed gateway reports.
 //!
 //! A removal cannot be undone, so a node that is down is treated like one that is up: it may hold a needed copy.
 
 use super::facts::Facts;
+use super::kind::Kind;
 use super::next_steps::{change_commands, has_majority};
+use super::problem::{Problem, Subject};
 use super::routes::{endpoint_names, sole_bridges};
 use super::shares::{is_needed_for_rebuild, shares_of};
 use hayloft_common::id::NodeId;
@@ -13,6 +15,12 @@ use std::collections::BTreeSet;
 
 const ADD_A_BRIDGE: &str =
     "First open the RPC port of another machine, or add a bridge with `hayloft invite NAME --bridge`.";
+
+/// The only problem of a removed gateway. To it every node seems down, and the advice for that would harm a cluster that works.
+pub(super) fn own_removal(facts: &Facts) -> Option<Problem> {
+    let advice = "Run `hayloft status` on another machine. This one can return only with a new invitation.";
+    facts.is_gateway_removed().then(|| Problem::new(Kind::GatewayRemoved, Subject::gateway(), advice))
+}
 
 /// Lists the risks of removing `node`, each with a safer alternative. Empty if the removal is safe.
 pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {

@@ -103,6 +103,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         setting_warnings: Vec::new(),
         has_open_review: false,
         choices: hayloft_proto::roster::Choices::default(),
+        is_revoked: false,
         replacements: BTreeMap::new(),
         accepted: super::Accepted::default(),
     }
