@@ -94,6 +94,9 @@ def test_a_survivor_that_was_full_states_its_loss_until_it_is_accepted(new: NewM
     paris.ctl("meta", "snapshot")
     lyon.stop()
     nantes.stop()
+    # Now its disk is full too, so its health check fails.
+    restart(paris, disk_mib=10)
+    wait_for(lambda: "DiskFull" in str(paris.ctl("status")["health"]["problemDetails"]))
 
     command: list[machines.Word] = ["recover", "--last-survivor", "--prefix", paris.dir, "--no-start"]
     command += ["--recovery-key-file", paris.recovery_key]
@@ -102,6 +105,7 @@ def test_a_survivor_that_was_full_states_its_loss_until_it_is_accepted(new: NewM
     assert written < seconds(date) < first_missed
     assert hayloft(*command, "--yes").returncode == 0
     assert hayloft("capacity", "1G", "--config", paris.config("storage")).returncode == 0
+    restart(paris, disk_mib=1000)
     for _ in range(2):
         shut_down(paris)
         paris.start()

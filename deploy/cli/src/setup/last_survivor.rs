@@ -22,6 +22,7 @@ use hayloft_common::text::shell_word;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::{MemberRole, RecoveryKey, Roster, Statement};
 use hayloft_storage::adoption::{FORCE_FILE, TRUST_FILE, UsedDisk};
+use hyper::StatusCode;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -91,10 +92,11 @@ pub(super) async fn preview(
         installer.machine.roster.as_ref().map(|roster| roster.choices().clone()).unwrap_or_default();
     anyhow::ensure!(!lost.is_empty() || choices.abandons(epoch), ALREADY_ALONE);
     let is_set_up = config.is_some();
+    // A node whose disks are full answers with an error, which says nothing about its peers.
     if let Some(bind) = config.and_then(|config| config.admin.api_bind_addr.as_deref())
         && used.iter().any(UsedDisk::is_in_use)
+        && let (StatusCode::OK, state) = Client::new(&local_api::url(bind), None, None)?.health().await?
     {
-        let (_, state) = Client::new(&local_api::url(bind), None, None)?.health().await?;
         // The mirror of a node that has just been forced still has the earlier layout.
         let is_forced = choices.of_survivor(node).is_some_and(|choice| choice.epoch > epoch)
             && !installer.machine.paths.metadata_dir().join(FORCE_FILE).exists();
