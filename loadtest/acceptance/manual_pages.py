@@ -3,6 +3,7 @@
 Markers are HTML comments on lines of their own, so readers don't see them:
 
     <!-- test: COMMANDS -->     shell commands that the test runs at this point, to set something up or check a result
+    <!-- effect: CHECK -->      directly before a shell block: a check that must fail before the block, and pass after it
     <!-- not run: REASON -->    directly before a shell block that cannot run in the sandbox
 
 Every other `sh` block is run. The latest block in another language is the file `$BLOCK` for later markers.
@@ -39,33 +40,37 @@ class Block:
     language: str
     text: str
     not_run: str | None = None
+    effects: tuple[str, ...] = ()
 
 
 def blocks(page: str) -> list[Block]:
     """The page's code blocks in order. A `test:` marker counts as a shell block."""
     found: list[Block] = []
+    effects: list[str] = []
     reason, end = None, 0
     for match in ELEMENT.finditer(page):
         line = page.count("\n", 0, match.start()) + 1
-        if reason and (match["language"] != "sh" or page[end : match.start()].strip()):
-            raise PageError(f"line {line}: a `not run` marker must stand directly before an `sh` block")
+        kind, _, text = (part.strip() for part in (match["comment"] or "").partition(":"))
+        may_follow = match["language"] == "sh" or (effects and kind == "effect")
+        if (reason or effects) and (not may_follow or page[end : match.start()].strip()):
+            raise PageError(f"line {line}: a `not run` or `effect` marker must stand directly before an `sh` block")
         end = match.end()
         if match["fence"]:
             if match["language"] not in {"sh", *DATA_LANGUAGES}:
                 raise PageError(f"line {line}: the block's language must be `sh` or one of {sorted(DATA_LANGUAGES)}")
             code = re.sub(rf"(?m)^{match['indent']}", "", match["code"])
-            found.append(Block(line + 1, match["language"], code, reason))
-            reason = None
-            continue
-        kind, _, text = (part.strip() for part in match["comment"].partition(":"))
-        if kind == "test" and text:
+            found.append(Block(line + 1, match["language"], code, reason, tuple(effects)))
+            reason, effects = None, []
+        elif kind == "test" and text:
             found.append(Block(line, "sh", text + "\n"))
+        elif kind == "effect" and text:
+            effects.append(text)
         elif kind == "not run" and text:
             reason = text
         else:
-            raise PageError(f"line {line}: a comment must be `test: COMMANDS` or `not run: REASON`")
-    if reason:
-        raise PageError("the last `not run` marker has no block")
+            raise PageError(f"line {line}: a comment must be `test: COMMANDS`, `effect: CHECK` or `not run: REASON`")
+    if reason or effects:
+        raise PageError("the last `not run` or `effect` marker has no block")
     if stray := re.search(r"```|~~~|(?<=\n\n)(?: {4}|\t)\S.*", prose(page)):
         raise PageError(f"code outside a closed fence: {stray[0]}")
     return found
@@ -92,6 +97,35 @@ def commands(block: Block) -> Iterator[tuple[int, str]]:
         raise PageError(f"line {start}: incomplete or invalid shell command")
 
 
+def announce(name: str, line: int, text: str) -> str:
+    return f"echo == ${{SECONDS}}s {shlex.quote(f'{name}:{line}: {text.strip()}')}"
+
+
+def block_script(name: str, block: Block) -> Iterator[str]:
+    for number, command in commands(block):
+        # Past the recording, so that no check of the output can match the command itself.
+        yield announce(name, number, command) + (" >&8" if block.effects else "")
+        if machine := ON_MACHINE.search(command):
+            line = shlex.quote(command[: machine.start()])
+            command = "".join(f"typed {host} {line}\n" for host in machine[1].split(" and "))
+        # `set -e` alone ignores a failure on the left of `&&`.
+        yield command + "(exit $?)"
+
+
+def effect_script(name: str, block: Block) -> Iterator[str]:
+    """Runs the block between the two rounds of its checks. Its output is in the file `$OUTPUT` for the second."""
+    yield ': >"$OUTPUT"'
+    for check in block.effects:
+        yield announce(name, block.line, f"must fail before the step: {check}")
+        yield f"lacks_effect {shlex.quote(check)}"
+    yield "record_output"
+    yield from block_script(name, block)
+    yield "stop_recording"
+    for check in block.effects:
+        yield announce(name, block.line, f"must pass after the step: {check}")
+        yield f"has_effect {shlex.quote(check)}"
+
+
 def script(name: str, page: str) -> str:
     """A Bash script that runs the page and stops at the first command that fails."""
     lines = []
@@ -99,14 +133,17 @@ def script(name: str, page: str) -> str:
         if block.language != "sh":
             lines.append(f'printf %s {shlex.quote(block.text)} > "$BLOCK"')
         elif not block.not_run:
-            for number, command in commands(block):
-                lines.append(f"echo == ${{SECONDS}}s {shlex.quote(f'{name}:{number}: {command.strip()}')}")
-                if machine := ON_MACHINE.search(command):
-                    line = shlex.quote(command[: machine.start()])
-                    command = "".join(f"typed {host} {line}\n" for host in machine[1].split(" and "))
-                # `set -e` alone ignores a failure on the left of `&&`.
-                lines.append(command + "(exit $?)")
+            lines += effect_script(name, block) if block.effects else block_script(name, block)
     return "\n".join(lines) + "\n"
+
+
+def numbered_steps(page: str) -> Iterator[tuple[str, int, str]]:
+    """The section's anchor, the number and the commands of each list item that has a shell block."""
+    for match in ELEMENT.finditer(page):
+        if match["language"] == "sh" and match["indent"]:
+            before = page[: match.start()]
+            number = re.findall(r"(?m)^(\d+)\. ", prose(before))[-1]
+            yield anchor(headings(before)[-1]), int(number), re.sub(rf"(?m)^{match['indent']}", "", match["code"])
 
 
 def section(page: str, heading: str) -> str:
@@ -150,10 +187,17 @@ def links(page: str) -> Iterator[tuple[str, str]]:
     """The path and anchor of each relative link."""
     for target in re.findall(r'\]\(([^)\s]+)(?: "[^"]*")?\)', prose(page)):
         if "://" not in target:
-            path, _, anchor = target.partition("#")
-            yield path, anchor
+            path, _, fragment = target.partition("#")
+            yield path, fragment
+
+
+def headings(page: str) -> list[str]:
+    return re.findall(r"(?m)^#+ (.*)$", prose(page))
+
+
+def anchor(heading: str) -> str:
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
 def anchors(path: pathlib.Path) -> set[str]:
-    headings = re.findall(r"(?m)^#+ (.*)$", prose(path.read_text()))
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return set(map(anchor, headings(path.read_text())))

@@ -136,6 +136,12 @@ def test_the_guide_has_commands_only_where_they_are_run(page: pathlib.Path) -> N
     assert usage_errors(visible(page), all_blocks=True) == []
 
 
+@pytest.mark.parametrize("page", GUIDE, ids=name)
+def test_every_step_of_the_guide_has_a_checked_effect(page: pathlib.Path) -> None:
+    without_tests = re.sub(r"(?s)<!-- test:.*?-->", "", page.read_text())
+    assert [block.text for block in manual_pages.blocks(without_tests) if block.language == "sh" and not block.effects] == []
+
+
 def test_the_readme_starts_the_container_of_the_guide() -> None:
     start = manual_pages.section(visible(DOCS / "guide/first-bucket.md"), "Start the server")
     assert "".join(block.text for block in manual_pages.blocks(start)) in visible(ROOT / "README.md")
@@ -170,6 +176,11 @@ def test_the_index_lists_every_page() -> None:
         "Run:\n\n    hayloft status\n",
         "<!-- not run: -->\n```sh\nhayloft status\n```\n",
         "<!-- not run: slow -->\nText.\n```sh\nhayloft status\n```\n",
+        "<!-- effect: -->\n```sh\nhayloft status\n```\n",
+        "<!-- effect: true -->\nText.\n```sh\nhayloft status\n```\n",
+        "<!-- effect: true -->\n<!-- test: true -->\n```sh\nhayloft status\n```\n",
+        "<!-- effect: true -->\n<!-- not run: slow -->\n```sh\nhayloft status\n```\n",
+        "```sh\nhayloft status\n```\n<!-- effect: true -->\n",
         "<!-- skip -->\n```sh\nhayloft status\n```\n",
         "```sh\nhayloft status 'open\n```\n",
     ],
@@ -201,6 +212,30 @@ def test_a_failing_command_fails_its_page(command: str, sandbox: Sandbox) -> Non
     assert result.returncode == 1
     assert "first" in result.stdout.split()
     assert "last" not in result.stdout.split()
+
+
+@pytest.mark.parametrize(
+    ("check", "step", "failure"),
+    [
+        ("test -e made", "touch made", None),
+        ("test -e made", "(sleep 0.5; touch made) &", None),
+        ("printed 'one two'", "printf 'one\\n  two\\n' >&2", None),
+        ('test "$NAME" = set', "NAME=set", None),
+        ("test -e made", "true", "must pass after the step"),
+        ("test -e made; test -e other", "touch other", "must pass after the step"),
+        ("printed earlier", "true", "must pass after the step"),
+        ("test -e /run", "touch made", "must fail before the step"),
+        ("test -e made", "touch made; false", "touch made; false"),
+    ],
+)
+def test_an_effect_must_be_absent_before_its_step_and_present_after_it(
+    check: str, step: str, failure: str | None, sandbox: Sandbox
+) -> None:
+    earlier = "<!-- effect: printed earlier -->\n```sh\necho earlier\n```\n"
+    page = f"{earlier}<!-- test: EVENTUALLY_SECONDS={1 if failure else 30} -->\n<!-- effect: {check} -->\n```sh\n{step}\n```\n"
+    result = sandbox(manual_pages.script("page", page))
+    assert result.returncode == (1 if failure else 0), result.stdout
+    assert (failure or "must pass after the step") in result.stdout.rpartition("\n== ")[2]
 
 
 def test_the_sandbox_is_cut_off_from_the_host(sandbox: Sandbox, tmp_path: pathlib.Path) -> None:

@@ -3,6 +3,7 @@
 # or have networks of their own (homes.sh).
 set -Eeuo pipefail
 BLOCK=/run/block
+OUTPUT=/run/output
 # By default a layout change waits a minute for a dead node, and a node that lost its metadata waits two before it refills.
 SHORT_DELAYS='workers = { down_after = "5s", tombstone_settle = "3s" }'
 
@@ -30,7 +31,7 @@ eventually() {
     local deadline=$((SECONDS + ${EVENTUALLY_SECONDS:-90}))
     until "$@" >/run/eventually 2>&1; do
         [ $SECONDS -lt $deadline ] || { cat /run/eventually; return 1; }
-        sleep 0.3
+        sleep "${POLL_SECONDS:-0.3}"
     done
 }
 
@@ -38,6 +39,33 @@ eventually() {
 fails() {
     if "$@"; then return 1; fi
 }
+
+# The two rounds of an `effect:` marker. Each check runs in a shell of its own, in which every command of a list must succeed.
+# Bash would ignore `set -e` there if these functions were called in a condition.
+try_effect() {
+    (set -e; eval "$1") >/run/effect 2>&1 &
+    wait $! && EFFECT_CODE=0 || EFFECT_CODE=$?
+}
+lacks_effect() {
+    try_effect "$1"
+    [ $EFFECT_CODE != 0 ] || { echo 'The check passes without the step, so it proves nothing about it.'; return 1; }
+}
+has_effect() {
+    local deadline=$((SECONDS + ${EVENTUALLY_SECONDS:-90}))
+    try_effect "$1"
+    while [ $EFFECT_CODE != 0 ]; do
+        [ $SECONDS -lt $deadline ] || { cat /run/effect; return 1; }
+        sleep "${POLL_SECONDS:-0.3}"
+        try_effect "$1"
+    done
+}
+record_output() { exec 8>&1 9>&2 > >(tee -a $OUTPUT) 2>&1; }
+stop_recording() { exec >&8 2>&9 8>&- 9>&-; }
+
+# matches PATTERN: searches standard input, in which line breaks and indentation count as one space.
+matches() { tr -s ' \r\n' ' ' | grep -E -- "$1" >/dev/null; }
+# printed PATTERN: in the output of the latest block that has an `effect:` marker.
+printed() { matches "$1" <$OUTPUT; }
 
 # json EXPRESSION: prints a Python expression over the JSON on standard input, `j`. Fails if the value is False.
 json() {

@@ -255,7 +255,12 @@ impl RestoreOptions {
                 total.failed.len()
             ))
         } else if restored + removed == 0 && total.unchanged == Some(0) && !is_empty_bucket && !has_advice {
-            Some("nothing was restored, because no earlier object matches: check the time, and the spelling of the prefix or key".to_owned())
+            let cause = if kept > 0 {
+                "the matching objects were last written before the requested time: give --at a time before they were overwritten"
+            } else {
+                "no earlier object matches: check the time, and the spelling of the prefix or key"
+            };
+            Some(format!("nothing was restored, because {cause}"))
         } else {
             None
         };

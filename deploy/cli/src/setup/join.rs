@@ -13,6 +13,7 @@ use super::outcome::Outcome;
 use super::paths::Kind;
 use super::services::{self, Started};
 use crate::client::Client;
+use crate::ctl::table::printable;
 use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
 use hayloft_common::crypt::PLAINTEXT;
@@ -182,6 +183,14 @@ fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::R
         anyhow::ensure!(machine.holds(keys), JoinRefusal::Used);
         return Ok(Daemons { node: keys.node.is_some(), gateway: keys.gateway.is_some() });
     }
+    // A server that has a node takes any new token for that of a gateway. Its host must not be told to ask for one.
+    anyhow::ensure!(
+        gateway || !options.no_storage || machine.node.config.is_none(),
+        "this machine is already a member as {}, so the token was not used: it admits the new machine {}, and does not grant a gateway. \
+         Give it to that machine",
+        machine.name(),
+        printable(&offer.invitation.grant.name)
+    );
     anyhow::ensure!(
         gateway || !options.no_storage,
         "--no-storage sets up only a gateway, which this invitation does not grant: ask for one from `hayloft invite --gateway`"
