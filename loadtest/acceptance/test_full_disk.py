@@ -4,6 +4,7 @@ import contextlib
 import os
 import pathlib
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -261,15 +262,17 @@ def test_coding_waits_for_the_recovery_points_of_a_full_disk(small: NewMachine) 
     assert s3.get_object(Bucket="photos", Key="film")["Body"].read() == body
 
 
-def test_a_read_decides_a_conditional_write_on_a_full_disk(small: NewMachine) -> None:
-    paris, lyon, nantes = three_homes(small)
+def test_a_read_decides_a_conditional_write_on_a_full_disk(small: NewMachine, new: NewMachine) -> None:
+    paris, lyon, nantes = three_homes(lambda name: small(name) if name == "lyon" else new(name))
     s3 = client(paris)
     s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
-    for machine in (lyon, nantes):
-        occupy(machine, 4 * MIB)
-        assert parsed(hayloft("status", "--json", "--prefix", machine.dir))["state"] == "full"
-    wait_for(lambda: not is_accepted(s3.put_object, "probe", Body=b"x"))
-    # Only paris stores it. Without nantes, nobody can tell that it reached no quorum.
-    assert not is_accepted(s3.put_object, "log", Body=b"entry", IfNoneMatch="*")
+    occupy(lyon, 4 * MIB)
+    assert parsed(hayloft("status", "--json", "--prefix", lyon.dir))["state"] == "full"
+    wait_for(lambda: 0 in [node["metadataPartition"]["available"] for node in paris.ctl("status")["nodes"]])
+    # The gateway counts on nantes, so it sends the write. Only paris stores it, and nobody can tell that it reached no quorum.
+    nantes.daemons["storage"].send_signal(signal.SIGSTOP)
+    with pytest.raises(ClientError, match="ServiceUnavailable.*ran out of space. It is not known whether"):
+        s3.put_object(Bucket="photos", Key="log", Body=b"entry", IfNoneMatch="*")
+    assert not is_accepted(s3.put_object, "next", Body=b"entry")
     nantes.stop()
     assert s3.get_object(Bucket="photos", Key="log")["Body"].read() == b"entry"

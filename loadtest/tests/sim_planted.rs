@@ -104,6 +104,7 @@ planted! {
     block_key_reused: BlockKeyReused, tiny(), "reused a key and nonce";
     plaintext_accepted: PlaintextAccepted, tiny(), "E4: an invention took effect";
     misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
+    visible_refusal: RefusedWriteStays, tiny(), "was refused for lack of space, but";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
     overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     retire_early: RetireEarly, tiny(), "E5: ";

@@ -120,6 +120,7 @@ fn message_and_reply_encodings_are_stable() {
         table::ListKeys,
         table::ReadCounters,
         table::CountLocked,
+        table::CheckSpace,
     };
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());

@@ -113,9 +113,18 @@ impl MetadataSpace {
 
     /// Counts rows of this size, or refuses them.
     pub(crate) fn claim(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
+        self.admit(priority, bytes, bytes * ROW_COPIES)
+    }
+
+    /// As [`Self::claim`], without counting the rows.
+    pub(crate) fn check_for(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
+        self.admit(priority, bytes, 0)
+    }
+
+    fn admit(&self, priority: Priority, bytes: u64, charge: u64) -> Result<(), RpcError> {
         let Some(last) = &mut *self.last_measured.lock() else { return Ok(()) };
         if last.allowance(priority) > bytes {
-            last.claimed += bytes * ROW_COPIES;
+            last.claimed += charge;
             return Ok(());
         }
         let text = if priority == Priority::Deletion {

@@ -161,6 +161,8 @@ pub enum PlantedBug {
     WrittenTwice,
     /// A full node refuses deletions like new data.
     DeletionsNeedSpace,
+    /// A gateway reports a write as refused for lack of space, although a node may have stored it.
+    RefusedWriteStays,
     /// A full node writes a fragment although a recovery point retains the whole copy.
     TrimIgnoresPoints,
     /// A node serves a database that is older than its metadata mirror.

@@ -135,7 +135,7 @@ pub enum DomainError {
     Origin { reason: String },
     #[error("the object is archived in the store from which this bucket is being migrated: restore it there")]
     Archived { key: String },
-    /// The storage nodes are out of disk space.
+    /// The storage nodes are out of disk space. The write has not taken effect, and never will.
     #[error("the storage nodes have no space left: {detail}")]
     NoSpace { detail: String },
     /// A zone is down, and the witness (the tie-breaker node that buffers writes for an unreachable zone) has no spool space left.
@@ -162,6 +162,19 @@ pub enum DomainError {
 }
 
 impl DomainError {
+    /// Begins the detail of an unknown outcome that a lack of space has caused.
+    pub const OUT_OF_SPACE: &str = "Some storage nodes ran out of space";
+
+    /// This error for a request that may have had an effect already. A lack of space is then no refusal.
+    pub(crate) fn after_effect(self) -> Self {
+        match self {
+            Self::NoSpace { detail } | Self::SpoolFull { why: detail } => {
+                Self::outcome_unknown(format!("{}: {detail}", Self::OUT_OF_SPACE))
+            }
+            error => error,
+        }
+    }
+
     /// The error for a write whose outcome is unknown.
     pub(crate) fn outcome_unknown(why: impl std::fmt::Display) -> Self {
         let detail = format!(

@@ -150,7 +150,7 @@ impl Needs {
             Bug::LayoutUnsigned | Bug::LayoutReplayed | Bug::GossipUnsigned | Bug::StagedUnsigned => {
                 Self::Lies
             }
-            Bug::DeletionsNeedSpace | Bug::TrimIgnoresPoints => Self::FullDisks,
+            Bug::DeletionsNeedSpace | Bug::RefusedWriteStays | Bug::TrimIgnoresPoints => Self::FullDisks,
             Bug::WrittenTwice => Self::K2v,
             _ => Self::Nothing,
         }

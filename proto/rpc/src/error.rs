@@ -209,6 +209,10 @@ impl RpcError {
         }
     }
 
+    pub fn is_no_space(&self) -> bool {
+        matches!(self, Self::Remote { code: RemoteCode::NoSpace, .. })
+    }
+
     /// The wire encoding: a format byte, then msgpack.
     pub fn encode(&self) -> Bytes {
         let (kind, code, message, data) = match self {

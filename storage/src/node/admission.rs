@@ -53,6 +53,30 @@ impl Node {
         self.claim_space(priority, total_bytes(rows)).await
     }
 
+    /// Fails as [`Node::admit_rows`] would for a write of `bytes` that has these rows, and claims nothing. Unlike a refusal, that leaves no
+    /// write for this node to catch up on.
+    pub(crate) async fn check_rows(&self, rows: Vec<RowBytes>, bytes: u64) -> Result<(), RpcError> {
+        if self.rows.metadata_space.is_outdated() {
+            self.measure_space().await;
+        }
+        let check = |priority| {
+            self.rows.metadata_space.check_for(priority, bytes)?;
+            let is_allowed = self.blocks.store.space_limit().claim_metadata(priority, 0);
+            if is_allowed { Ok(()) } else { Err(RpcError::from(BlockError::NoSpace)) }
+        };
+        if check(Priority::NewData).is_ok() {
+            return Ok(());
+        }
+        check(self.rows.read_tables(move |tables, view| tables.priority(view, &rows)).await?)
+    }
+
+    /// The bytes of new data that this node accepts, as rows or as blocks.
+    pub(crate) fn accepted_bytes(&self) -> u64 {
+        let store = &self.blocks.store;
+        let disks = store.readable_disks().into_iter().filter(|_| store.accepts_new_blocks());
+        disks.map(|disk| store.allowance(disk)).fold(0, u64::saturating_add).min(self.metadata_allowance())
+    }
+
     /// Admits unrelated rows one by one. Returns those that may be written, and the error if any was refused.
     pub(crate) async fn admit_each(
         &self,

@@ -110,6 +110,7 @@ macro_rules! handlers {
 handlers! {
     table {
         WriteRows => write_rows,
+        CheckSpace => check_space,
         ReadRow => read_row,
         ReadRange => read_range,
         ListKeys => list_keys,

@@ -17,8 +17,8 @@ use hayloft_common::sealing::Sealable as _;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::Senders;
 use hayloft_proto_rpc::message::table::{
-    CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
-    RowBytes, WriteMode, WriteRows, WriteRowsReply,
+    CheckSpace, CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
+    ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -41,6 +41,11 @@ impl Service {
         let job = if redo_pin.is_some() { job.without_sync() } else { job };
         let outcome = self.node.rows.submit_at(epoch, job).await?;
         reply(&WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
+    }
+
+    pub(super) async fn check_space(&self, Request { message, .. }: Request<CheckSpace>) -> HandlerResult {
+        self.node.check_rows(message.rows, message.bytes).await?;
+        reply(&self.node.accepted_bytes())
     }
 
     /// The time against which the expiry of object locks is checked: the earlier of this node's clock and the time that a majority of the nodes has

@@ -215,6 +215,7 @@ impl Monitor {
             if last.requested_at <= requested_at {
                 (last.requested_at, last.answered) = (requested_at, report.is_some());
                 if let Some(report) = &report {
+                    self.membership.cluster().free_space().record(id, report.accepted_bytes());
                     let spool = report.shares.as_ref().and_then(|shares| shares.spool.as_ref());
                     last.spool_trend =
                         spool.map(|spool| SpoolTrend::observe(last.spool_trend, requested_at, spool.used));

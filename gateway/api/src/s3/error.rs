@@ -156,6 +156,11 @@ impl S3Error {
         Self::new(Code::AccessDenied, message)
     }
 
+    /// 503 for a write that some nodes had no space for, and that others may have stored.
+    pub(super) fn partly_refused() -> Self {
+        Self::new(Code::ServiceUnavailable, format!("{}. {OUTCOME_UNKNOWN}", DomainError::OUT_OF_SPACE))
+    }
+
     pub fn method_not_allowed() -> Self {
         Self::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
     }
@@ -296,6 +301,10 @@ impl From<DomainError> for S3Error {
             }
             D::Overloaded { .. } => {
                 Self::new(Code::SlowDown, format!("Please reduce your request rate: {text}."))
+            }
+            D::Unavailable { detail, .. } if detail.starts_with(D::OUT_OF_SPACE) => {
+                tracing::warn!(detail, "request failed: some storage nodes ran out of space; add capacity");
+                Self::partly_refused()
             }
             D::Unavailable { detail, is_unknown } => {
                 // The detail names nodes, so it is only logged. The request id links the response to the log line.

@@ -31,6 +31,7 @@ pub mod operations;
 mod polls;
 pub mod request;
 mod response;
+mod retries;
 pub mod route;
 mod storage_class;
 pub mod strict;
@@ -67,12 +68,22 @@ pub type S3Api = Pipeline<S3>;
 pub struct S3 {
     gateway: Arc<Gateway>,
     config: Arc<S3Config>,
+    unknown_outcomes: retries::UnknownOutcomes,
 }
 
 impl S3Api {
     pub fn new(gateway: Arc<Gateway>, env: Env, config: S3Config) -> Self {
         let auth = config.auth.clone();
-        Self::of(S3 { gateway: gateway.clone(), config: Arc::new(config) }, gateway, env, auth)
+        Self::of(
+            S3 {
+                gateway: gateway.clone(),
+                config: Arc::new(config),
+                unknown_outcomes: retries::UnknownOutcomes::new(),
+            },
+            gateway,
+            env,
+            auth,
+        )
     }
 }
 
@@ -210,8 +221,12 @@ impl Api for S3 {
             }
             let key = request.requester.caller.key.clone();
             self.check_unambiguous(&head.method, &head.host, &request).await?;
+            let invocation = retries::invocation(&request.headers);
             let mut outcome =
                 op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
+            if let (Err(error), Some(invocation)) = (&mut outcome, &invocation) {
+                self.unknown_outcomes.adjust(invocation, error);
+            }
             if let Err(error) = &mut outcome
                 && addressing::may_be_misaddressed(error)
                 && let Some(bucket) = self.bucket(&head.host, &head.path)

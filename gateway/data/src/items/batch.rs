@@ -191,7 +191,8 @@ impl Items {
             as_search(delete).check()?;
         }
         let ranges: Vec<_> = deletes.iter().map(|delete| self.delete_range(bucket, delete)).collect();
-        stream::iter(ranges).buffered(K2V_RANGE_CONCURRENCY).try_collect().await
+        let deleted: ItemResult<_> = stream::iter(ranges).buffered(K2V_RANGE_CONCURRENCY).try_collect().await;
+        deleted.map_err(|error| if deletes.len() > 1 { error.after_effect() } else { error })
     }
 
     async fn delete_range(&self, bucket: &Bucket, delete: &K2vDelete) -> ItemResult<u64> {
@@ -217,9 +218,10 @@ impl Items {
             let inserts: Vec<Insert> = page.items.iter().map(tombstone).collect();
             drop(page.items);
             if !inserts.is_empty() {
-                deleted += inserts.len() as u64;
                 let total = inserts.len();
-                self.store().insert(bucket.id(), inserts).await.map_err(with_batch_size(total))?;
+                let written = self.store().insert(bucket.id(), inserts).await.map_err(with_batch_size(total));
+                written.map_err(|error| if deleted > 0 { error.after_effect() } else { error })?;
+                deleted += total as u64;
             }
             match page.next {
                 Some(next) => query.range = query.range.resume_from(next.as_bytes()),

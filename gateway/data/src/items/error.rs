@@ -46,6 +46,16 @@ fn refusal_text(items: &[(usize, K2vRefusal)], total: usize) -> String {
     }
 }
 
+impl ItemError {
+    /// See [`DomainError::after_effect`].
+    pub(super) fn after_effect(self) -> Self {
+        match self {
+            Self::Domain(error) => Self::Domain(error.after_effect()),
+            error => error,
+        }
+    }
+}
+
 impl From<K2vError> for ItemError {
     fn from(error: K2vError) -> Self {
         match error {

@@ -186,7 +186,9 @@ impl Objects {
                     retries.allow_after(error)?;
                     // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
                     // references.
-                    self.make_committable(&mut prepared, true, &new_id).await?;
+                    self.make_committable(&mut prepared, true, &new_id)
+                        .await
+                        .map_err(DomainError::after_effect)?;
                 }
             }
         }
@@ -440,7 +442,10 @@ impl Objects {
     ) -> DomainResult<()> {
         let mut plan = CommitVersion { objects: self, prepared, attempts, new_id, extra_rows };
         match write.run(&mut plan).await? {
-            Outcome::Committed(_) => self.finish_commit(plan.prepared, &write, &plan.attempts).await,
+            Outcome::Committed(_) => self
+                .finish_commit(plan.prepared, &write, &plan.attempts)
+                .await
+                .map_err(DomainError::after_effect),
             Outcome::Aborted(error) => Err(error),
         }
     }

@@ -23,23 +23,30 @@ use hayloft_proto::quorum::cas::StepOutcome;
 /// How many more times a plain write with an unknown outcome may be repeated. A repeat may apply the write twice,
 /// before and after a concurrent write, but so would the client's own retry (`common/docs/conditional-writes.md`,
 /// "Unknown outcomes").
-pub(crate) struct RetryBudget(usize);
+pub(crate) struct RetryBudget {
+    left: usize,
+    has_retried: bool,
+}
 
 impl RetryBudget {
     pub(crate) fn new(rows: &Rows, readers: Consistency) -> Self {
-        Self(if rows.may_repeat(readers) { MAX_WRITE_ATTEMPTS } else { 0 })
+        Self { left: if rows.may_repeat(readers) { MAX_WRITE_ATTEMPTS } else { 0 }, has_retried: false }
     }
 
     /// Consumes one retry if `error` is `AmbiguousConflict`, which means that concurrent writes left the outcome unknown. Returns the error if it is of any
     /// other kind, or if the budget is exhausted.
     pub(crate) fn allow_after(&mut self, error: DomainError) -> DomainResult<()> {
-        if matches!(error, DomainError::AmbiguousConflict) && self.take() { Ok(()) } else { Err(error) }
+        if matches!(error, DomainError::AmbiguousConflict) && self.take() {
+            return Ok(());
+        }
+        Err(if self.has_retried { error.after_effect() } else { error })
     }
 
     /// Consumes one retry. Returns false if the budget is exhausted.
     pub(crate) fn take(&mut self) -> bool {
-        let has_retry = self.0 > 0;
-        self.0 -= usize::from(has_retry);
+        let has_retry = self.left > 0;
+        self.left -= usize::from(has_retry);
+        self.has_retried |= has_retry;
         has_retry
     }
 }

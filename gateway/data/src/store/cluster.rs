@@ -19,7 +19,7 @@ use hayloft_common::crypt::{BlockKey, PLAINTEXT};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
-use hayloft_common::schema::{BlockEntry, ObjectRow, placement_hash_of, placement_hash_of_block};
+use hayloft_common::schema::{BlockEntry, ObjectRow, TableId, placement_hash_of, placement_hash_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, slice};
@@ -36,7 +36,7 @@ use hayloft_proto::quorum::k2v::K2v;
 use hayloft_proto::quorum::references::{self, RefPurpose};
 use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
-use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict, distance, fetch};
+use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict, distance, fetch, space};
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
@@ -79,6 +79,14 @@ impl ClusterStore {
             key_exposure: KeyExposure::default(),
             single_block_retry_at: AtomicU64::new(0),
         }
+    }
+
+    async fn check_space(&self, placement: &Hash, rows: &[RowBytes]) -> Result<(), StoreError> {
+        space::check(&self.cluster, placement, rows).await.map_err(to_store_error)
+    }
+
+    fn spend(&self, block: &Hash, envelope: &Bytes) {
+        space::spend(&self.cluster, &placement_hash_of_block(block), envelope.len());
     }
 
     /// Fetches a valid copy of a block, or rebuilds it from fragments.
@@ -188,44 +196,48 @@ fn to_conditional_error(cas_error: CasError) -> ConditionalError {
     ConditionalError { error, maybe_written: cas_error.maybe_written }
 }
 
-struct ConditionalCalls(Operation);
+struct ConditionalCalls {
+    operation: Operation,
+    cluster: Arc<Cluster>,
+    placement: Hash,
+}
 
 #[async_trait]
 impl Conditional for ConditionalCalls {
     fn row(&self) -> Option<&CasRow> {
-        self.0.row()
+        self.operation.row()
     }
 
     fn stamp(&self) -> Stamp {
-        self.0.stamp()
+        self.operation.stamp()
     }
 
     fn row_stamp(&self) -> Stamp {
-        self.0.row_stamp()
+        self.operation.row_stamp()
     }
 
     fn has_sent_attempt(&self) -> bool {
-        self.0.has_sent_attempt()
+        self.operation.has_sent_attempt()
     }
 
     fn set_compensating_rows(&mut self, rows: Vec<ObjectRow>) {
-        self.0.set_compensating_rows(rows);
+        self.operation.set_compensating_rows(rows);
     }
 
     fn allow_reapply(&mut self) {
-        self.0.allow_reapply();
+        self.operation.allow_reapply();
     }
 
     fn set_token(&mut self, token: IdempotencyToken) {
-        self.0.set_token(token);
+        self.operation.set_token(token);
     }
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
-        self.0.prepare().await.map_err(to_conditional_error)
+        self.operation.prepare().await.map_err(to_conditional_error)
     }
 
     async fn read(&mut self) -> Result<(RowStamp, Lineage), ConditionalError> {
-        self.0.read().await.map_err(to_conditional_error)
+        self.operation.read().await.map_err(to_conditional_error)
     }
 
     async fn write(
@@ -233,15 +245,18 @@ impl Conditional for ConditionalCalls {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> Result<StepOutcome, ConditionalError> {
-        self.0.write(rows, events).await.map_err(to_conditional_error)
+        let maybe_written = self.operation.has_sent_attempt();
+        let checked = space::check(&self.cluster, &self.placement, &rows).await;
+        checked.map_err(|error| ConditionalError { error: to_store_error(error), maybe_written })?;
+        self.operation.write(rows, events).await.map_err(to_conditional_error)
     }
 
     fn receipt(&self) -> Option<Receipt> {
-        self.0.receipt()
+        self.operation.receipt()
     }
 
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
-        self.0.fail().await.map_err(to_conditional_error)
+        self.operation.fail().await.map_err(to_conditional_error)
     }
 }
 
@@ -299,9 +314,12 @@ impl Store for ClusterStore {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
-        match quorum::write(&self.cluster, placement, WriteRows::new(mode, rows), Bytes::new(), verdict).await
-        {
-            Ok(_) => Ok(WriteOutcome::Done),
+        // A merge of objects is a repair, which makes nothing visible that was not.
+        if mode == WriteMode::Put || rows.iter().any(|row| row.table != TableId::Object) {
+            self.check_space(&placement, &rows).await?;
+        }
+        match quorum::write_rows(&self.cluster, placement, WriteRows::new(mode, rows), verdict).await {
+            Ok(()) => Ok(WriteOutcome::Done),
             Err(QuorumError::Rejected { replies }) => {
                 Ok(WriteOutcome::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
             }
@@ -316,6 +334,7 @@ impl Store for ClusterStore {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> Result<Put, StoreError> {
+        self.check_space(&placement, &rows).await?;
         cas::put(&self.cluster, placement, stamp, rows, events).await.map_err(to_store_error)
     }
 
@@ -327,9 +346,10 @@ impl Store for ClusterStore {
         floor: Stamp,
         tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
+        let placement = placement_hash_of(&read.partition_key);
         let mut operation = Operation::new(&self.cluster, clock, read, wanted, tried);
         operation.raise_floor(floor);
-        Box::new(ConditionalCalls(operation))
+        Box::new(ConditionalCalls { operation, cluster: self.cluster.clone(), placement })
     }
 
     async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
@@ -367,6 +387,7 @@ impl Store for ClusterStore {
     }
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
+        self.spend(&block, &envelope);
         self.relay
             .put(PutBlock::new(block, reference), envelope)
             .await
@@ -379,6 +400,8 @@ impl Store for ClusterStore {
         put: PutBlock,
         envelope: Bytes,
     ) -> Result<Put, StoreError> {
+        self.spend(&put.block, &envelope);
+        self.check_space(&rows.place, &rows.write.rows).await?;
         let put = cas::put_with_block(&self.relay, rows, put, envelope).await;
         put.map_err(|error| to_block_put_error(&self.cluster.layout(), error))
     }
@@ -407,6 +430,7 @@ impl Store for ClusterStore {
         else {
             return Ok(None);
         };
+        self.spend(&block, &envelope);
         let put = PutBlock { reader: Some(node), ..PutBlock::new(block, reference) };
         let message = PutWhole { put, write };
         let (bytes, body) = (envelope.len(), Body::from(envelope));

@@ -15,9 +15,12 @@ pub enum StoreError {
     /// An offline read needs a block of which no reachable node has a whole copy.
     #[error("{0}")]
     NoReachableCopy(String),
-    /// The storage nodes are out of disk space.
+    /// The storage nodes are out of disk space, and none has stored a row that clients can see.
     #[error("{0}")]
     NoSpace(String),
+    /// Some nodes are out of disk space, and others may have stored the rows.
+    #[error("{0}")]
+    PartlyRefused(String),
     /// The spool of the witness (the tie-breaker node) has no space to buffer a block that a zone cannot accept.
     #[error("{0}")]
     SpoolFull(String),
@@ -43,6 +46,7 @@ impl From<StoreError> for DomainError {
             StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
             StoreError::NoReachableCopy(detail) => Self::NoReachableCopy { detail },
             StoreError::NoSpace(detail) => Self::NoSpace { detail },
+            StoreError::PartlyRefused(detail) => Self::NoSpace { detail }.after_effect(),
             StoreError::SpoolFull(why) => Self::SpoolFull { why },
             StoreError::Damaged(detail) => Self::Damaged { detail },
             StoreError::Locked(why) => Self::Locked { key: String::new(), why },
@@ -92,12 +96,11 @@ pub(super) fn to_store_error<R>(error: QuorumError<R>) -> StoreError {
 }
 
 pub(super) fn no_space_or_unavailable<R>(error: &QuorumError<R>) -> StoreError {
-    let is_full =
-        |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. });
     match error {
-        QuorumError::NoQuorum { errors, .. } if errors.iter().any(is_full) => {
+        QuorumError::NoQuorum { errors, .. } if errors.iter().any(|(_, error)| error.is_no_space()) => {
             StoreError::NoSpace(error.to_string())
         }
+        QuorumError::PartlyRefused { .. } => StoreError::PartlyRefused(error.to_string()),
         _ => StoreError::Unavailable(error.to_string()),
     }
 }

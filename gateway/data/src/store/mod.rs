@@ -71,8 +71,9 @@ impl From<ConditionalError> for DomainError {
     fn from(failed: ConditionalError) -> Self {
         match failed {
             ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::AmbiguousConflict,
-            // As for a plain write, `NoSpace` does not promise that no node has stored the row.
-            ConditionalError { error: error @ StoreError::NoSpace(_), .. } => error.into(),
+            ConditionalError { error: error @ StoreError::NoSpace(_), maybe_written: true } => {
+                Self::from(error).after_effect()
+            }
             ConditionalError { error, maybe_written: true } => Self::outcome_unknown(error),
             ConditionalError { error, .. } => error.into(),
         }

@@ -14,6 +14,7 @@ use hayloft_gateway::data::{
 use hayloft_proto::quorum::k2v::insert_of;
 use serde_json::json;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 pub(super) const LARGE: u64 = 32 << 10;
@@ -41,8 +42,12 @@ pub(super) struct Client {
     protection: Protection,
     objects: Vec<(ContentSpec, VersionName)>,
     items: Vec<ContentSpec>,
-    /// The keys of refused items. A node may have stored one, and repair then copies it to the others.
-    refused_items: Vec<String>,
+    /// The keys of items whose write had an unknown outcome. A node may have stored one, and repair then copies it to the others.
+    doubtful_items: Vec<String>,
+    /// The writes of which every attempt was refused for lack of space.
+    refused: Vec<(Kind, String)>,
+    /// The number of attempts that were repeated, and may have taken effect.
+    repeats: AtomicUsize,
     uploads: Vec<UploadRef>,
 }
 
@@ -55,14 +60,16 @@ impl Client {
         if protection == Protection::Locks {
             owner.set(ObjectLock::NUMBER, Some(json!({"ObjectLockEnabled": "Enabled"}))).await?;
         }
-        let (objects, items, refused_items, uploads) = Default::default();
+        let (objects, items, doubtful_items, refused, repeats, uploads) = Default::default();
         Ok(Self {
             ctx: ctx.clone(),
             bucket: owner.bucket,
             protection,
             objects,
             items,
-            refused_items,
+            doubtful_items,
+            refused,
+            repeats,
             uploads,
         })
     }
@@ -85,6 +92,7 @@ impl Client {
                     if attempt < ATTEMPTS =>
                 {
                     attempt += 1;
+                    self.repeats.fetch_add(1, Relaxed);
                 }
                 result => return result,
             }
@@ -98,6 +106,7 @@ impl Client {
         let generation = 3 * self.ctx.history.generation() + 1;
         let len = if kind == Kind::Small { 3 << 10 } else { LARGE };
         let content = ContentSpec::fresh(&format!("filler{generation}"), generation, len);
+        let (key, repeats) = (content.origin.0.clone(), self.repeats.load(Relaxed));
         let result = match kind {
             Kind::Large | Kind::Small => self.put(content).await,
             Kind::Part => self.put_part(&content).await,
@@ -105,7 +114,14 @@ impl Client {
         };
         self.ctx.world.log.event("t", format!("fill with {kind:?}: {result:?}"));
         match result {
-            Err(Failure::Domain(DomainError::NoSpace { .. } | DomainError::SpoolFull { .. })) => Ok(false),
+            Err(Failure::Domain(DomainError::NoSpace { .. } | DomainError::SpoolFull { .. })) => {
+                if self.repeats.load(Relaxed) == repeats {
+                    self.refused.push((kind, key));
+                } else if kind == Kind::Item {
+                    self.doubtful_items.push(key);
+                }
+                Ok(false)
+            }
             result => result
                 .map(|()| true)
                 .with_context(|| format!("a write of {kind:?} was refused, but not for space")),
@@ -154,8 +170,7 @@ impl Client {
         self.call(&item, |daemon, bucket, item| async move {
             Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
         })
-        .await
-        .inspect_err(|_| self.refused_items.push(content.origin.0.clone()))?;
+        .await?;
         self.items.push(content);
         Ok(())
     }
@@ -231,9 +246,41 @@ impl Client {
         Ok(())
     }
 
-    /// Deletes the refused items that were stored nevertheless, and can be read by now.
-    pub(super) async fn delete_refused_items(&self) -> anyhow::Result<()> {
-        for key in &self.refused_items {
+    /// Checks that no write that was refused for lack of space can be read.
+    pub(super) async fn check_refused(&self) -> anyhow::Result<()> {
+        for (kind, key) in &self.refused {
+            let is_visible = match kind {
+                Kind::Item => self.read_item(key).await?.values().iter().any(Option::is_some),
+                Kind::Large | Kind::Small => {
+                    let found = self.call(key, |daemon, bucket, key| async move {
+                        match daemon.gateway.objects.head(&bucket, &key, None).await {
+                            Err(DomainError::NoSuchKey { .. }) => Ok(false),
+                            result => result.map(|_| true),
+                        }
+                    });
+                    found.await?
+                }
+                Kind::Part => {
+                    let upload = self.uploads.iter().find(|upload| upload.key == *key);
+                    let Some(upload) = upload else { continue };
+                    let found = self.call(upload, |daemon, _, upload| async move {
+                        match daemon.gateway.objects.list_parts(&upload, 0, 1).await {
+                            Err(DomainError::NoSuchUpload { .. }) => Ok(false),
+                            result => result.map(|page| !page.parts.is_empty()),
+                        }
+                    });
+                    found.await?
+                }
+            };
+            ensure!(!is_visible, "the {kind:?} [{key}] was refused for lack of space, but can be read");
+            self.ctx.tally("space: refusal checked");
+        }
+        Ok(())
+    }
+
+    /// Deletes the items with an unknown outcome that were stored, and can be read by now.
+    pub(super) async fn delete_doubtful_items(&self) -> anyhow::Result<()> {
+        for key in &self.doubtful_items {
             let item = self.read_item(key).await?;
             if item.values().iter().any(Option::is_some) {
                 self.delete_item(key, item.context()).await?;

@@ -1,7 +1,7 @@
 //! Fills the cluster that the faults have left, and frees it again. It checks that:
 //!
 //! - no node exceeds its disks' reserve or its host's limit by more than the stated margin;
-//! - every refusal is for lack of space, and nothing acknowledged is lost;
+//! - every refusal is for lack of space, no refused write is ever read, and nothing acknowledged is lost;
 //! - deleting and releasing recovery points make the cluster writable, unless locks hold the space, which the status then says.
 
 mod client;
@@ -79,6 +79,7 @@ async fn fill_and_free(
         nodes.restart(host, random.next_u64());
         sleep(2 * POLL_INTERVAL).await;
     }
+    client.check_refused().await?;
     client.check_and_delete().await?;
     for mirror in mirrors() {
         mirror.release(&mirror.point_ids()).await?;
@@ -90,10 +91,13 @@ async fn fill_and_free(
     for kind in KINDS {
         while !client.write(kind).await? {
             ensure!(world.log.now() < deadline, "deleting and releasing made no space for {kind:?}");
-            client.delete_refused_items().await?;
+            client.delete_doubtful_items().await?;
             sleep(3 * POLL_INTERVAL).await;
         }
     }
+    // Repair has had space and time to spread anything that one node stored.
+    sleep(3 * POLL_INTERVAL).await;
+    client.check_refused().await?;
     ctx.tally("space: writable again");
     Ok(())
 }
@@ -124,7 +128,7 @@ async fn check_locks_are_named(ctx: &SimContext, locked: u64) -> anyhow::Result<
     });
     let health = health.await.context("a full cluster has no status")?;
     let counted = health.stored.and_then(|stored| stored.locked_bytes);
-    // A refused write may have reached a node.
+    // A write with an unknown outcome may have reached a node.
     ensure!(
         counted.is_some_and(|counted| (locked..=locked + REFUSALS as u64 * LARGE).contains(&counted)),
         "{locked} bytes are locked, but the status counts {counted:?}"

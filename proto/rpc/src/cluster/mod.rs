@@ -8,6 +8,7 @@
 
 mod call_metrics;
 pub(crate) mod forced_layout;
+pub mod free_space;
 mod learn;
 pub mod releases;
 mod zone;
@@ -114,6 +115,7 @@ pub struct Cluster {
     /// Counts the layouts that were refused for their signature or age.
     unverified: watch::Sender<u64>,
     releases: Releases,
+    free_space: free_space::FreeSpace,
     /// The current epoch.
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
@@ -144,6 +146,7 @@ impl Cluster {
             refused_epoch: AtomicU64::new(0),
             unverified: watch::Sender::default(),
             releases: Releases::default(),
+            free_space: free_space::FreeSpace::default(),
             planted: OnceLock::new(),
             call_hook: OnceLock::new(),
             calls: OnceLock::new(),
@@ -320,6 +323,7 @@ impl Cluster {
             }
             Err(error @ RpcError::Remote { code: RemoteCode::NoSpace, .. }) => {
                 self.pool.meter(node).last_no_space.touch();
+                self.free_space.record(node, 0);
                 Err(error)
             }
             Err(error) => Err(error),
@@ -329,6 +333,10 @@ impl Cluster {
             calls.record(node, || self.metric_label(node), M::NAME, elapsed, result.as_ref().err());
         }
         result
+    }
+
+    pub fn free_space(&self) -> &free_space::FreeSpace {
+        &self.free_space
     }
 
     /// The peer's metric label. Large clusters use its zone, because one series per pair of members would make cardinality too high.

@@ -264,6 +264,14 @@ impl NodeReport {
         self.hosting.and_then(|hosting| hosting.free_bytes).unwrap_or(u64::MAX)
     }
 
+    /// The bytes of new data that the node accepts, as rows or as blocks.
+    pub fn accepted_bytes(&self) -> u64 {
+        let disks = self.status.disks.iter().filter(|disk| disk.healthy);
+        let for_blocks = disks.fold(0, |sum: u64, disk| sum.saturating_add(disk.available));
+        let for_rows = if let (free, 1..) = self.status.metadata { free } else { u64::MAX };
+        for_blocks.min(for_rows).min(self.allowed_bytes())
+    }
+
     /// The part of `used_bytes` that only recovery points need.
     pub fn retained_bytes(&self) -> u64 {
         self.recovery.as_ref().map_or(0, |recovery| recovery.retained_bytes)

@@ -51,6 +51,14 @@ impl WriteRows {
     }
 }
 
+/// Asks whether the node would admit a write of `bytes` that has these `rows`. It fails as that write would, and stores nothing. The reply is
+/// how many bytes of new data the node still accepts. Nodes before 0.6 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckSpace {
+    pub rows: Vec<RowBytes>,
+    pub bytes: u64,
+}
+
 /// The result of writing one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowOutcome {
@@ -264,6 +272,13 @@ pub(super) fn seal_write(write: &WriteRows, keys: &Keys) -> Result<Option<WriteR
     Ok(Some(WriteRows { mode: *mode, rows: seal_rows(keys, rows)?, events: seal_rows(keys, events)? }))
 }
 
+fn seal_check(check: &CheckSpace, keys: &Keys) -> Result<Option<CheckSpace>, CodecError> {
+    let rows = seal_rows(keys, &check.rows)?;
+    let size = |rows: &[RowBytes]| rows.iter().map(|row| row.bytes.len() as u64).sum::<u64>();
+    let bytes = check.bytes.saturating_add(size(&rows).saturating_sub(size(&check.rows)));
+    Ok(Some(CheckSpace { rows, bytes }))
+}
+
 pub(super) fn requested_row(read: &ReadRow) -> Requested<'_> {
     Requested::row(read.table, &read.partition_key, &read.sort_key)
 }
@@ -312,6 +327,7 @@ fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>
 }
 
 message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout, seal: seal_write);
+message!(CheckSpace => u64, 240, Small, epoch: true, from: Gateways, seal: seal_check);
 message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: open_read);
 message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range);
 message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list);

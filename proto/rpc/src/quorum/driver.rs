@@ -28,6 +28,7 @@ use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Tracker};
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::times::{CALL_DEADLINE, TRANSFER_LIFETIME};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +51,15 @@ pub(super) struct Driver {
     /// No retry starts once this much time has passed since `began`.
     retry_window: Duration,
     failed_attempts: u32,
+    rows: Rows,
+}
+
+/// What has become of the rows that a client can see, if the operation writes any.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rows {
+    None,
+    NotStored,
+    MaybeStored,
 }
 
 impl Driver {
@@ -63,13 +73,32 @@ impl Driver {
         Self::new(cluster, CALL_DEADLINE)
     }
 
+    /// As [`Driver::for_write`], for rows that clients can see. A lack of space is [`QuorumError::PartlyRefused`] unless no node has stored them.
+    pub(super) fn for_visible_rows(cluster: &Arc<Cluster>) -> Self {
+        let rows = if cluster.has_bug(PlantedBug::RefusedWriteStays) { Rows::None } else { Rows::NotStored };
+        Self { rows, ..Self::for_write(cluster) }
+    }
+
+    /// Records that a node may have stored rows although its call has failed.
+    pub(super) fn assume_stored(&mut self) {
+        if self.rows == Rows::NotStored {
+            self.rows = Rows::MaybeStored;
+        }
+    }
+
     /// For block transfers, which may take minutes. A long retry window is safe, because a late reference is just garbage collected again.
     pub(super) fn for_block(cluster: &Arc<Cluster>) -> Self {
         Self::new(cluster, TRANSFER_LIFETIME)
     }
 
     fn new(cluster: &Arc<Cluster>, retry_window: Duration) -> Self {
-        Self { cluster: cluster.clone(), began: cluster.env().now(), retry_window, failed_attempts: 0 }
+        Self {
+            cluster: cluster.clone(),
+            began: cluster.env().now(),
+            retry_window,
+            failed_attempts: 0,
+            rows: Rows::None,
+        }
     }
 
     /// Moves the start of the retry window, for a write that was held back until `at`.
@@ -85,9 +114,12 @@ impl Driver {
     /// Ends an attempt that got fewer than the `wanted` replies. Returns when the next one should begin, or the error of the operation.
     pub(super) async fn retry<R, E>(
         &mut self,
-        attempt: Attempt<R>,
+        mut attempt: Attempt<R>,
         wanted: usize,
     ) -> Result<(), QuorumError<E>> {
+        if self.rows == Rows::NotStored && attempt.may_have_executed().await {
+            self.assume_stored();
+        }
         self.failed_attempts += 1;
         let is_late = self.cluster.env().now().saturating_sub(self.began) > self.retry_window;
         let is_last = self.failed_attempts >= MAX_EPOCH_RETRIES;
@@ -95,7 +127,8 @@ impl Driver {
             return if is_last { Err(QuorumError::LayoutChanging) } else { Ok(()) };
         }
         if is_late || is_last || !(attempt.has_unready_node || self.await_reconnect(&attempt.errors).await) {
-            return Err(attempt.no_quorum(wanted));
+            let error = attempt.no_quorum(wanted);
+            return Err(if self.rows == Rows::MaybeStored { error.with_rows_stored() } else { error });
         }
         tokio::time::sleep(NOT_READY_BACKOFF.wait(self.failed_attempts)).await;
         Ok(())
@@ -262,6 +295,14 @@ impl<R> Attempt<R> {
     /// Marks the attempt as retryable, unless a call has failed. Used when successful replies report that their nodes are not ready.
     pub(super) fn retry_unless_failed(&mut self) {
         self.has_unready_node |= self.errors.is_empty();
+    }
+
+    /// Whether any call may have had its effect. After a refusal for lack of space, the other nodes get a short time to refuse too.
+    async fn may_have_executed(&mut self) -> bool {
+        if self.errors.iter().any(|(_, error)| error.is_no_space()) {
+            while self.next(Wait::HedgeDelay).await.is_some() {}
+        }
+        self.called.len() > self.errors.iter().filter(|(_, error)| !error.maybe_executed()).count()
     }
 
     pub(super) fn no_quorum<E>(self, wanted: usize) -> QuorumError<E> {

@@ -1,6 +1,6 @@
 //! Why a quorum operation failed.
 
-use crate::error::RpcError;
+use crate::error::{RemoteCode, RpcError};
 use hayloft_common::id::NodeId;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,17 +16,37 @@ pub enum QuorumError<R = ()> {
     /// Too many nodes failed or could not be reached.
     #[error("no quorum: {} (wanted {wanted}, {answered} answered)", reasons(errors))]
     NoQuorum { wanted: usize, answered: usize, errors: Vec<(NodeId, RpcError)> },
+    /// A write of rows has no quorum, and some nodes had no space for it. Others may have stored it, so it may take effect.
+    #[error("no quorum: {}", reasons(errors))]
+    PartlyRefused { errors: Vec<(NodeId, RpcError)> },
     /// The layout changed during every attempt.
     #[error("the layout kept changing during the operation; try again")]
     LayoutChanging,
 }
 
 impl<R> QuorumError<R> {
+    /// The error of a write whose rows some node may have stored. A conflict or a lock is reported as it is.
+    pub(super) fn with_rows_stored(self) -> Self {
+        let is_specific = |error: &RpcError| {
+            error.is_conflict() || matches!(error, RpcError::Remote { code: RemoteCode::Locked, .. })
+        };
+        match self {
+            Self::NoQuorum { errors, .. }
+                if errors.iter().any(|(_, error)| error.is_no_space())
+                    && !errors.iter().any(|(_, error)| is_specific(error)) =>
+            {
+                Self::PartlyRefused { errors }
+            }
+            error => error,
+        }
+    }
+
     pub(crate) fn without_replies(self) -> QuorumError {
         match self {
             Self::NoLayout => QuorumError::NoLayout,
             Self::Rejected { .. } => QuorumError::Rejected { replies: Vec::new() },
             Self::NoQuorum { wanted, answered, errors } => QuorumError::NoQuorum { wanted, answered, errors },
+            Self::PartlyRefused { errors } => QuorumError::PartlyRefused { errors },
             Self::LayoutChanging => QuorumError::LayoutChanging,
         }
     }

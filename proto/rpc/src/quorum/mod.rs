@@ -17,9 +17,10 @@ pub mod reachable;
 mod reads;
 pub mod references;
 pub mod relay;
+pub mod space;
 pub mod stragglers;
 mod writes;
 
 pub use error::QuorumError;
 pub use reads::{EarlyRead, read, read_early, read_nearest};
-pub use writes::{Verdict, write, write_block};
+pub use writes::{Verdict, write, write_block, write_rows};

@@ -5,7 +5,7 @@ use super::error::QuorumError;
 use super::stragglers::Stragglers;
 use crate::cluster::Cluster;
 use crate::message::Message;
-use crate::message::table::RowBytes;
+use crate::message::table::{RowBytes, WriteRows, WriteRowsReply};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::QuorumState;
@@ -39,6 +39,18 @@ pub async fn write<M: Message>(
         run(Driver::for_write(cluster), placement_hash, message, body, evaluate).await?;
     attempt.detach();
     Ok(replies)
+}
+
+/// As [`write()`], for rows that clients can see: see [`QuorumError::PartlyRefused`].
+pub async fn write_rows(
+    cluster: &Arc<Cluster>,
+    placement_hash: Hash,
+    message: WriteRows,
+    evaluate: impl Fn(&WriteRowsReply) -> Verdict,
+) -> Result<(), QuorumError<WriteRowsReply>> {
+    let driver = Driver::for_visible_rows(cluster);
+    run(driver, placement_hash, message, Bytes::new(), evaluate).await?.1.detach();
+    Ok(())
 }
 
 /// As [`write()`], for a block and its `reference`. `stragglers` limits the memory held by calls that continue after the quorum.

@@ -440,20 +440,20 @@ impl Operation {
             };
         }
         if next == Next::NoQuorum {
-            self.settle_lock_refusal(&mut attempt).await;
+            self.settle_refusal(&mut attempt).await;
         }
         self.receipt = matches!(next, Next::Finished(_)).then_some(receipt);
         attempt.detach();
         Ok(self.end_phase(next, attempt).await?.unwrap_or(Next::Again))
     }
 
-    /// If a node has refused the rows for an object lock, finds out whether the others have stored them. Nodes can disagree on a lock that
+    /// If a node has refused the rows for an object lock or for space, finds out whether the others have stored them. Nodes can disagree on a lock that
     /// is still being written or just expiring, and the refusal is final only if none has.
-    async fn settle_lock_refusal<R>(&mut self, attempt: &mut Attempt<R>) {
-        let is_locked = |(_, error): &(NodeId, RpcError)| {
-            matches!(error, RpcError::Remote { code: RemoteCode::Locked, .. })
+    async fn settle_refusal<R>(&mut self, attempt: &mut Attempt<R>) {
+        let is_refusal = |(_, error): &(NodeId, RpcError)| {
+            matches!(error, RpcError::Remote { code: RemoteCode::Locked | RemoteCode::NoSpace, .. })
         };
-        if attempt.errors().iter().any(is_locked) {
+        if attempt.errors().iter().any(is_refusal) {
             while attempt.next(Wait::HedgeDelay).await.is_some() {}
             for (node, _) in attempt.errors().iter().filter(|(_, error)| !error.maybe_executed()) {
                 self.proposer.not_stored_on(*node);

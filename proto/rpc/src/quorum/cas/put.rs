@@ -134,7 +134,10 @@ async fn put_rounds(
     let message = Arc::new(write);
     let row_count = message.rows.len();
     let mut history = WriteHistory { stamp, rows: Vec::new(), possible_holders: Vec::new() };
-    let mut driver = Driver::for_write(cluster);
+    let mut driver = Driver::for_visible_rows(cluster);
+    if deferred.as_ref().is_some_and(DeferredRowSender::is_sent_with_block) {
+        driver.assume_stored();
+    }
     loop {
         let mut attempt = driver.attempt();
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
@@ -157,6 +160,7 @@ async fn put_rounds(
         while let Some((node, result)) = attempt.next(Wait::until_deadline_if(newest.is_none())).await {
             if deferred.as_ref().is_some_and(|deferred| deferred.may_be_stored_on(node)) {
                 history.possible_holders.push(node);
+                driver.assume_stored();
             }
             match result {
                 Ok(reply) => {

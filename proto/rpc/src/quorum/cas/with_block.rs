@@ -5,6 +5,7 @@
 //! Distant nodes get the rows once the nearby copies are durable, and then wait themselves for a distant copy to complete the quorum.
 
 use crate::cluster::Cluster;
+use crate::cluster::free_space::Space;
 use crate::error::{RemoteCode, RpcError};
 use crate::message::Class;
 use crate::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
@@ -77,6 +78,7 @@ pub(super) struct DeferredRowSender {
     progress: Arc<watch::Sender<Progress>>,
     /// The nodes that may have stored the rows through an early call whose outcome is unknown.
     unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
+    sends_rows_with_block: bool,
 }
 
 /// Returns the future that puts the block, and the sender of `rows`, which follows its progress.
@@ -97,9 +99,9 @@ pub(super) fn begin<'a>(
     let digest = sealed.digest();
     let progress = Arc::new(watch::Sender::new(Progress::default()));
     let sender = progress.clone();
+    let sends_rows_with_block = !has_full_replica(cluster, &block);
     let store_block = async move {
-        let write = (!has_full_replica(cluster, &block)).then_some(sealed);
-        let sends_rows_with_block = write.is_some();
+        let write = sends_rows_with_block.then_some(sealed);
         let watch_near_copies = async {
             let near = if sends_rows_with_block { near_copies(cluster, block, digest).await } else { None };
             sender.set(Progress { near, stored_at: None });
@@ -110,22 +112,32 @@ pub(super) fn begin<'a>(
             stored = put => stored,
             never = watch_near_copies => never,
         };
+        let stored =
+            if sends_rows_with_block { stored.map_err(QuorumError::with_rows_stored) } else { stored };
         stored.map(|()| sender.set(Progress { near: None, stored_at: Some(cluster.env().now()) }))
     };
     let is_fresh = rows.is_fresh.clone();
     Ok((
         store_block,
-        DeferredRowSender { cluster: cluster.clone(), block, is_fresh, progress, unanswered: Arc::default() },
+        DeferredRowSender {
+            cluster: cluster.clone(),
+            block,
+            is_fresh,
+            progress,
+            unanswered: Arc::default(),
+            sends_rows_with_block,
+        },
     ))
 }
 
-/// Whether a replica of the block has recently run out of space. If so, the rows are not sent along with the block. A node that recovers such rows
+/// Whether a replica of the block is short of space, or has recently run out of it. If so, the rows are not sent along with the block. A node that recovers such rows
 /// after a crash must first copy their block to a quorum, and with one replica full, that would need all the others.
 fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let layout = cluster.layout();
     let nodes = layout.read_set(layout.partition_of(&placement_hash_of_block(block))).unwrap_or_default();
     nodes.into_iter().any(|node| {
-        cluster.pool().meter(node).last_no_space.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL)
+        cluster.free_space().of(node) == Space::Short
+            || cluster.pool().meter(node).last_no_space.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL)
     })
 }
 
@@ -190,6 +202,11 @@ impl DeferredRowSender {
     pub(super) fn start(&self, epoch: u64, node: NodeId, write: &Arc<WriteRows>) -> Call<WriteRowsReply> {
         let (this, write) = (self.clone(), write.clone());
         Box::pin(async move { (node, this.call(epoch, node, write).await.map(|(reply, _)| reply)) })
+    }
+
+    /// Whether the block's nodes get the rows too. They may then store them after a crash, whatever becomes of this write.
+    pub(super) fn is_sent_with_block(&self) -> bool {
+        self.sends_rows_with_block
     }
 
     pub(super) fn stored_at(&self) -> Option<Duration> {

@@ -81,7 +81,12 @@ pub async fn write_batch(
     if rows.is_empty() {
         return Ok(refused);
     }
-    let (rows, mut driver) = (Arc::new(rows), Driver::for_write(cluster));
+    let bytes = rows.iter().map(|row| row.row.bytes.len()).sum();
+    let (rows, mut driver) = (Arc::new(rows), Driver::for_visible_rows(cluster));
+    if bytes > CALL_BYTES && rows.len() > 1 {
+        // A node gets several calls, and may refuse only the last.
+        driver.assume_stored();
+    }
     loop {
         let mut attempt = driver.attempt();
         let epoch = attempt.layout().epoch;
@@ -100,7 +105,7 @@ pub async fn write_batch(
             refused.extend(result.unwrap_or_default());
         }
         if QuorumState::of_all(&plan.trackers) == QuorumState::Reached {
-            attempt.detach_within(stragglers, rows.iter().map(|row| row.row.bytes.len()).sum(), None);
+            attempt.detach_within(stragglers, bytes, None);
             return Ok(refused);
         }
         driver.retry(attempt, plan.trackers.iter().map(Tracker::wanted).max().unwrap_or(0)).await?;

@@ -2,11 +2,13 @@
 //! row that holds only the change. Retries are idempotent.
 
 use super::K2v;
-use super::batch_write::{PlacedRow, write_batch};
+use super::batch_write::{CALL_BYTES, PlacedRow, write_batch};
 use super::dots;
 use super::types::{Insert, K2vError};
 use crate::message::k2v::K2vRefusal;
 use crate::message::table::{RowBytes, WriteMode};
+use crate::quorum::{QuorumError, space};
+use futures::future::try_join_all;
 use hayloft_common::codec;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Item;
@@ -24,7 +26,7 @@ struct Writes {
 
 impl K2v {
     /// Writes items. On return they are durable on write quorums, except those reported as refused, which a few nodes may still have stored.
-    /// After any other error, some may have been written or may be written later.
+    /// If too few nodes have space for any of them, none is sent. After any other error, some may have been written or may be written later.
     pub async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
         let (mut refused, mut by_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
         for (index, insert) in items.into_iter().enumerate() {
@@ -45,12 +47,14 @@ impl K2v {
                 None => refused.push((index, K2vRefusal::Token)),
             }
         }
-        let (mut rows, mut indexes, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut rows, mut indexes, mut keys, mut are_values) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((partition_key, sort_key), writes) in by_item {
             if writes.indexes.is_empty() {
                 continue;
             }
             keys.push(writes.key);
+            are_values.push(!writes.item.is_tombstone());
             indexes.push(writes.indexes);
             let place = placement_hash_of(&K2vItemRow::partition_key_of(&bucket, &partition_key));
             let row = K2vItemRow { bucket, partition_key, sort_key, item: writes.item };
@@ -59,6 +63,7 @@ impl K2v {
                 row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(&row) },
             });
         }
+        self.check_space(&rows, &are_values).await?;
         for row in write_batch(&self.cluster, rows, WriteMode::Put, None, &self.stragglers).await? {
             self.dots.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
@@ -68,5 +73,35 @@ impl K2v {
         }
         refused.sort_by_key(|(index, _)| *index);
         Err(K2vError::Refused(refused))
+    }
+
+    /// Checks each replica set once. One value shows that a write adds data, so the others are not sent.
+    async fn check_space(&self, rows: &[PlacedRow], are_values: &[bool]) -> Result<(), QuorumError> {
+        let (layout, mut groups) = (self.cluster.layout(), BTreeMap::<_, Vec<_>>::new());
+        for (row, is_value) in rows.iter().zip(are_values) {
+            let mut sets = layout.write_sets(layout.partition_of(&row.place)).unwrap_or_default();
+            sets.iter_mut().for_each(|set| set.sort_unstable());
+            groups.entry(sets).or_default().push((row, *is_value));
+        }
+        // A node may be in every replica set.
+        let bytes = rows.iter().map(|row| row.row.bytes.len() as u64).sum::<u64>();
+        let checks = groups.values().filter_map(|group| {
+            let sample = || {
+                let values = group.iter().filter(|(_, is_value)| *is_value).map(|(row, _)| &row.row);
+                if let Some(smallest) = values.min_by_key(|row| row.bytes.len()) {
+                    return vec![smallest.clone()];
+                }
+                let mut size = 0;
+                let first = group.iter().map(|(row, _)| &row.row).take_while(|row| {
+                    size += row.bytes.len();
+                    size <= CALL_BYTES
+                });
+                first.cloned().collect()
+            };
+            let (place, own) = (&group.first()?.0.place, group.iter().map(|(row, _)| row.row.bytes.len()));
+            space::spend(&self.cluster, place, own.sum::<usize>() * space::ROW_COPIES);
+            Some(space::check_with(&self.cluster, place, bytes, sample))
+        });
+        try_join_all(checks.collect::<Vec<_>>()).await.map(drop)
     }
 }
