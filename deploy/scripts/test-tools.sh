@@ -64,6 +64,10 @@ client_tools() {
     for tool in nft:nftables conntrack:conntrack ip:iproute2 haproxy:haproxy; do
         PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
     done
+    # File systems with quotas, snapshots and branches.
+    for tool in mkfs.btrfs:btrfs-progs mkfs.ext4:e2fsprogs mergerfs:mergerfs; do
+        PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
+    done
     command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)
     if [ ${#missing[@]} -gt 0 ]; then
         if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then

@@ -183,8 +183,12 @@ def test_a_disk_without_a_free_byte_keeps_its_points_and_names_the_remedy(small:
     paris.init()
     s3 = client(paris)
     s3.put_object(Bucket="photos", Key="cat", Body=b"cat")
+    s3.put_object(Bucket="photos", Key="dog", Body=b"dog")
     paris.ctl("recovery-points", "take")
     occupy(paris, leaving=100_000)
+    wait_for(lambda: free(paris) > MIB)
+    assert is_accepted(s3.delete_object, "dog"), "the reserve file has made space"
+    (paris.dir / "more").write_bytes(bytes(free(paris) - 100_000))
     wait_for(lambda: "of other files off it" in paris.run("status").stdout)
     release = paris.run("recovery-points", "release", "--all", "--yes", "--recovery-key-file", paris.recovery_key)
     assert release.returncode == 1 and "move other files" in release.stdout + release.stderr

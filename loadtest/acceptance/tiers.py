@@ -33,6 +33,7 @@ RELEASE = [
     "encryption::the_recovery_key_alone_reads_everything",
     "erasure",
     "feed_faults",
+    "file_systems",
     "full_disk::coding_waits_for_the_recovery_points_of_a_full_disk",
     "homes",
     "index_shards::writes_to_one_bucket_spread_over_twelve_nodes",

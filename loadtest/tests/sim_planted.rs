@@ -107,6 +107,8 @@ planted! {
     visible_refusal: RefusedWriteStays, tiny(), "was refused for lack of space, but";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
     overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
+    hidden_quota: ReportedSpaceTrusted, Options { seed: 5, ..tiny() }, "a full cluster cannot delete";
+    compaction_beside_a_snapshot: CompactionUnchecked, Options { seed: 4, ..tiny() }, "keeps compacting beside a snapshot";
     retire_early: RetireEarly, tiny(), "E5: ";
 }
 

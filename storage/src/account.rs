@@ -7,6 +7,7 @@ use crate::space::{disk_free, divide_shared_space};
 use crate::workers::Background;
 use hayloft_proto_rpc::message::recovery::RecoveryStatus;
 use hayloft_proto_rpc::message::space::{SpaceAccount, SpaceForecast, SpaceReport};
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// A node, with fresh statistics of its disks.
@@ -28,10 +29,12 @@ pub(crate) fn account(nodes: &[Measured]) -> SpaceAccount {
         let snapshots = background.snapshots.as_ref().map_or(0, |snapshots| snapshots.bytes());
         account.metadata_bytes +=
             rows.engine.allocated_bytes() + background.recovery.status().mirror_bytes + snapshots;
+        account.metadata_bytes += store.reserve_file_bytes();
         offered = offered
             .saturating_add(background.host.lock().free_bytes(store.space_limit()).unwrap_or(u64::MAX));
     }
-    file_systems.sort_by_key(|(id, _)| *id);
+    // ZFS datasets of one pool report different sizes, and a subvolume may have a limit of its own.
+    file_systems.sort_by_key(|(id, space)| (*id, Reverse(space.total)));
     file_systems.dedup_by(|a, b| a.0.is_some() && a.0 == b.0);
     let sum = |part: fn(&Space) -> u64| {
         file_systems.iter().map(|(_, space)| part(space)).fold(0, u64::saturating_add)
@@ -48,15 +51,14 @@ pub(crate) fn account(nodes: &[Measured]) -> SpaceAccount {
 pub(crate) fn report(measured: &Measured) -> SpaceReport {
     let (background, account) = (&measured.0, account(std::slice::from_ref(measured)));
     let (status, history) = (background.recovery.readable_status(), background.recovery.history());
+    let store = &background.node.blocks.store;
     SpaceReport {
         account,
         regular_churn_bytes: history.regular_churn(background.node.env.wall_millis(), &status),
         forecast: forecast(measured, &account, history, status),
-        shortfall_bytes: background
-            .node
-            .rows
-            .metadata_space
-            .shortfall(background.node.rows.engine.is_poisoned()),
+        shortfall_bytes: background.node.rows.metadata_space.shortfall(),
+        unreturned_bytes: store.disks().iter().map(|disk| store.unreturned_bytes(disk.disk).0).sum(),
+        has_hidden_limit: store.has_hidden_limit(),
         has_missed_writes: background.has_missed_writes(),
     }
 }

@@ -3,15 +3,21 @@
 //! Each file system has a *reserve* that new data may not use. Other writes may use a part of it that depends on their [`Priority`]. Writes that free
 //! space therefore still work after all others have stopped.
 //!
+//! Backup programs free space by first writing locks and indexes, so small objects may use the first part of the reserve: their *allowance*.
+//!
 //! Metadata frees space only by being rewritten. The reserve therefore grows by the *working space* of the engine's largest compaction and of a merge
 //! of the metadata mirror.
 
 use crate::limits::DEFAULT_DISK_RESERVE;
 use hayloft_proto_rpc::message::table::RowBytes;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const MIN_RESERVE: u64 = 8 << 20;
+/// Objects up to this size, such as locks, may use the whole allowance.
+const SMALL_OBJECT: u64 = 256 << 10;
+/// On a large disk, objects up to this size may use two thirds of it. restic's indexes are below, and its packs above.
+const MEDIUM_OBJECT: u64 = 8 << 20;
 const MIN_COMPACTION_GAIN: u64 = 64 << 10;
 /// The factor by which a row's size is charged, because it is written to the journal, the database and at least one metadata mirror.
 pub(crate) const ROW_COPIES: u64 = 3;
@@ -47,6 +53,27 @@ pub(crate) fn reserve_of(total: u64) -> u64 {
     (total / 50).clamp(MIN_RESERVE, DEFAULT_DISK_RESERVE)
 }
 
+/// How much of `reserve` an object of this size may use, beyond the space for large data.
+pub(crate) fn small_object_allowance(reserve: u64, object_bytes: u64) -> u64 {
+    if object_bytes <= SMALL_OBJECT.min(reserve / 16) {
+        reserve / 8 * 3
+    } else if object_bytes <= MEDIUM_OBJECT.min(reserve / 8) {
+        // It must fit entirely, so that the last third remains.
+        reserve / 4 - object_bytes
+    } else {
+        0
+    }
+}
+
+/// As [`small_object_allowance`], for the rows of one write.
+pub(crate) fn small_rows_allowance(reserve: u64, priority: Priority, bytes: u64) -> u64 {
+    if priority == Priority::NewData {
+        small_object_allowance(reserve, bytes.saturating_mul(ROW_COPIES))
+    } else {
+        0
+    }
+}
+
 pub(crate) fn total_bytes<'a>(rows: impl IntoIterator<Item = &'a RowBytes>) -> u64 {
     rows.into_iter().map(|row| row.bytes.len() as u64).sum()
 }
@@ -67,11 +94,27 @@ pub(crate) struct Budget {
     /// The working space of the engine, and of the mirror.
     compaction: AtomicU64,
     mirror: AtomicU64,
+    /// What the reserve file holds for the records of deletions, and whether a hidden limit has left no more than that (`reserve`).
+    records: AtomicU64,
+    has_hidden_limit: AtomicBool,
 }
 
 impl Budget {
     pub(crate) fn new(reserve: u64) -> Self {
-        Self { reserve, ..Self::default() }
+        Self { reserve, records: u64::MAX.into(), ..Self::default() }
+    }
+
+    pub(crate) fn set_reserve_file(&self, records: u64, has_hidden_limit: bool) {
+        self.records.store(records, Relaxed);
+        self.has_hidden_limit.store(has_hidden_limit, Relaxed);
+    }
+
+    pub(crate) fn has_hidden_limit(&self) -> bool {
+        self.has_hidden_limit.load(Relaxed)
+    }
+
+    pub(crate) fn reserve(&self) -> u64 {
+        if self.has_hidden_limit() { self.records.load(Relaxed) } else { self.reserve }
     }
 
     pub(crate) fn set_engine(&self, unflushed: u64, compaction: u64) {
@@ -91,17 +134,17 @@ impl Budget {
     pub(crate) fn floor(&self, priority: Priority) -> u64 {
         match priority {
             Priority::NewData | Priority::Maintenance => {
-                self.for_engine() + priority.floor(self.reserve.saturating_add(self.mirror()))
+                self.for_engine() + priority.floor(self.reserve().saturating_add(self.mirror()))
             }
-            Priority::Compaction => self.unflushed.load(Relaxed) + priority.floor(self.reserve),
-            // If another program has taken the space of a flush, only deleting can bring it back.
-            Priority::Deletion => priority.floor(self.reserve),
+            Priority::Compaction => self.unflushed.load(Relaxed) + priority.floor(self.reserve()),
+            // If another program has taken the space of a flush, only deleting can bring it back. It may have taken all but the reserve file.
+            Priority::Deletion => priority.floor(self.reserve).min(self.records.load(Relaxed) / 4),
         }
     }
 
     /// The bytes that the mirror must leave free when it rewrites itself. The engine may be compacting at the same time.
     pub(crate) fn mirror_rewrite_floor(&self) -> u64 {
-        self.for_engine() + Priority::Maintenance.floor(self.reserve)
+        self.for_engine() + Priority::Maintenance.floor(self.reserve())
     }
 
     fn for_engine(&self) -> u64 {
@@ -129,6 +172,15 @@ mod tests {
                 free -= budget.allowance(priority, free);
             }
             prop_assert!(free > 0);
+        }
+
+        #[test]
+        fn larger_objects_stop_first_and_none_takes_the_space_of_maintenance(total in 0u64..1 << 44, bytes in 0u64..20 << 20) {
+            let reserve = reserve_of(total);
+            let allowance = |bytes| small_object_allowance(reserve, bytes);
+            prop_assert!(allowance(bytes) >= allowance(bytes + 1) && allowance(16 << 20) == 0);
+            prop_assert!(allowance(1000) >= 3 << 20 && reserve - allowance(0) > Priority::Maintenance.floor(reserve));
+            prop_assert!(bytes <= SMALL_OBJECT || allowance(bytes) + (1 << 20) <= allowance(1000));
         }
 
         #[test]

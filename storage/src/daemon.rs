@@ -5,7 +5,6 @@
 
 use crate::adoption;
 use crate::blocks::{self, BlockConfig, DiskConfig};
-use crate::budget::reserve_of;
 use crate::commit;
 use crate::completeness;
 use crate::data_disks;
@@ -17,6 +16,7 @@ use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
 use crate::preflight;
 use crate::recovery::{self, Mirror, RecordingEngine};
+use crate::reserve::budget_reserve_at;
 use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
@@ -148,7 +148,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
 
 /// As [`start`], with `wrap` around the handler that peers reach. The simulator uses it to make a node malicious.
 pub async fn start_wrapped(
-    parts: Parts,
+    mut parts: Parts,
     wrap: impl FnOnce(Arc<dyn server::Handler>) -> Arc<dyn server::Handler>,
 ) -> anyhow::Result<Running> {
     let (env, engine) = (parts.env.clone(), parts.engine.clone());
@@ -159,6 +159,10 @@ pub async fn start_wrapped(
     meta::format::claim(&*engine, &identity)?;
     apply_state_loss_bugs(&*engine, parts.planted)?;
 
+    let space = MetadataSpace::new(parts.metadata_disk.take());
+    let space =
+        if parts.planted.has(PlantedBug::ReportedSpaceTrusted) { space } else { space.with_reserve() };
+    parts.blocks.metadata_reserve = space.reserve();
     let (blocks, has_outdated_disk) = open_disks(&parts, identity).await?;
     let recording = RecordingEngine::new(engine);
     let engine: Arc<dyn Engine> = recording.clone();
@@ -223,7 +227,7 @@ pub async fn start_wrapped(
         staged: StagedRows::default(),
         planted: parts.planted,
     });
-    let (space, index_observer) = (MetadataSpace::new(parts.metadata_disk), Arc::new(blocks.clone()));
+    let index_observer = Arc::new(blocks.clone());
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, index_observer));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
     let node = Arc::new(Node {
@@ -425,16 +429,6 @@ pub(crate) fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
     config.data_dir.iter().map(disk).collect()
 }
 
-/// The reserves that suit the sizes of the data disks.
-fn disk_reserves(dirs: &[DataDir]) -> Vec<u64> {
-    // A directory that is not there yet will be made on the file system of its nearest ancestor.
-    let total = |dir: &DataDir| {
-        let space = dir.path.ancestors().find_map(|path| RealDisk::new(path).space().ok());
-        space.map(|space| space.total)
-    };
-    dirs.iter().filter_map(total).map(reserve_of).collect()
-}
-
 /// The engines of the process's `nodes` share a quarter of its open files, and a sixteenth of its memory for their memtables.
 pub(crate) fn open_engine(
     config: &StorageConfig,
@@ -583,7 +577,7 @@ pub(crate) fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn En
 
 /// The disks of the process's `nodes` share a quarter of its open files.
 pub(crate) fn block_config(config: &StorageConfig, nodes: usize) -> BlockConfig {
-    let reserves = disk_reserves(&config.data_dir);
+    let reserves: Vec<_> = config.data_dir.iter().filter_map(|dir| budget_reserve_at(&dir.path)).collect();
     BlockConfig {
         data_fsync: config.data_fsync,
         open_segments: OPEN_SEGMENTS_PER_DISK

@@ -30,6 +30,8 @@ pub mod observe;
 pub mod preflight;
 mod process;
 pub mod recovery;
+pub mod reserve;
+mod restart;
 pub mod rounds;
 #[cfg(test)]
 mod samples;

@@ -8,11 +8,10 @@ use crate::daemon::{
 use crate::disk::RealDisk;
 use crate::hosting::Machine;
 use crate::layout_store::LayoutStore;
-use crate::node::Node;
 use crate::observe::{self, Observer};
 use crate::snapshot::Snapshots;
 use crate::workers::on_demand;
-use crate::{commit, data_disks, meta, preflight, recovery};
+use crate::{commit, data_disks, meta, preflight, recovery, restart};
 use anyhow::Context as _;
 use futures::future::{join_all, select_all};
 use hayloft_common::config::StorageConfig;
@@ -28,7 +27,6 @@ use hayloft_proto_rpc::roster::trust::Trust;
 use hayloft_proto_rpc::transport::secure::tls::TlsSecure;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
 /// Runs the machine's storage nodes until `stop` completes, and applies reloadable settings as they change.
@@ -45,7 +43,20 @@ pub(crate) async fn run(
     let machine = Machine::start(&env, hosting_file)?;
     let mut nodes = Vec::new();
     for config in &configs {
-        let running = start_node(config, configs.len(), &machine, &env).await?;
+        let was_full = restart::release_if_full(&config.metadata_dir);
+        let running = match start_node(config, configs.len(), &machine, &env).await {
+            Err(error) if restart::release_if_full(&config.metadata_dir) => {
+                tracing::error!(
+                    "cannot start while the disk of metadata_dir is full; free some space: {error:#}"
+                );
+                let pause = restart::FULL_INTERVAL * if was_full { 5 } else { 1 };
+                if tokio::time::timeout(pause, stop).await.is_ok() {
+                    return Ok(());
+                }
+                restart::replace_process()
+            }
+            started => started?,
+        };
         machine.add(&running.background).await;
         if let Some(first) = nodes.first() {
             let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
@@ -72,15 +83,11 @@ pub(crate) async fn run(
         tracing::info!(node = %running.node.id, rpc = running.rpc_addr(), "storage node is up");
     }
     let failure =
-        select_all(nodes.iter().map(|running| Box::pin(wait_for_engine_failure(running.node.clone()))));
+        select_all(nodes.iter().map(|running| Box::pin(restart::after_engine_failure(running.node.clone()))));
     service::ready();
     tokio::select! { biased;
         () = stop => {}
-        (reason, ..) = failure => {
-            tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
-            // Exit immediately: the failed engine could block a graceful shutdown forever.
-            std::process::exit(1);
-        }
+        _ = failure => {}
     }
     tracing::info!("stopping");
     service::stopping();
@@ -219,34 +226,4 @@ fn refuse_if_new(problem: preflight::Problem, is_new: bool) -> Result<(), prefli
 
 fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-/// The time between checks of the metadata engine.
-const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
-const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// Completes when the metadata engine has failed and the node must restart to restore writes. While the file system is full, a restart would not
-/// help, so the node stays up to serve reads. Pings the service manager's watchdog while waiting.
-async fn wait_for_engine_failure(node: Arc<Node>) -> String {
-    let check_interval =
-        service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
-    loop {
-        service::ping_watchdog();
-        tokio::time::sleep(check_interval).await;
-        let engine = node.rows.engine.clone();
-        let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
-        let reason = match synced.await {
-            Ok(Ok(Err(error))) => error.to_string(),
-            Err(_) => format!("a write has not completed within {ENGINE_WRITE_TIMEOUT:?}"),
-            Ok(_) => continue,
-        };
-        if node.rows.metadata_space.has_free_space(0) {
-            return reason;
-        }
-        tracing::warn!(
-            reason,
-            "the metadata engine accepts no writes because its file system is full; free some space"
-        );
-    }
 }

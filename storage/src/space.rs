@@ -4,8 +4,9 @@
 //! `NoSpace` before the file system is full. Reads continue.
 
 use crate::blocks::DiskStats;
-use crate::budget::{Budget, Priority, ROW_COPIES, reserve_of};
+use crate::budget::{Budget, Priority, ROW_COPIES, reserve_of, small_rows_allowance};
 use crate::disk::{Disk, Space};
+use crate::reserve::{self, Reserve};
 use hayloft_common::env::Env;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use parking_lot::Mutex;
@@ -16,12 +17,14 @@ const MIN_FREE_BYTES: u64 = 256 << 10;
 /// The last measured free space of the metadata file system.
 pub struct MetadataSpace {
     disk: Option<Arc<dyn Disk>>,
+    /// See [`Disk::pool`].
+    file_system: Option<u64>,
+    reserve: Option<Arc<Reserve>>,
     last_measured: Mutex<Option<Measurement>>,
 }
 
 struct Measurement {
     space: Space,
-    file_system: Option<u64>,
     budget: Budget,
     /// The estimated space of the rows that were admitted since.
     claimed: u64,
@@ -31,12 +34,37 @@ impl Measurement {
     fn allowance(&self, priority: Priority) -> u64 {
         self.budget.allowance(priority, self.space.available.saturating_sub(self.claimed))
     }
+
+    fn admits(&self, priority: Priority, bytes: u64) -> bool {
+        let small = small_rows_allowance(self.budget.reserve(), priority, bytes);
+        let free = self.space.available.saturating_add(small).saturating_sub(self.claimed);
+        self.budget.allowance(priority, free) > bytes
+    }
 }
 
 impl MetadataSpace {
     /// Monitors the file system of `disk`. If `disk` is `None`, writes are never refused.
     pub fn new(disk: Option<Arc<dyn Disk>>) -> Self {
-        Self { disk, last_measured: Mutex::default() }
+        let file_system = disk.as_ref().and_then(|disk| disk.pool());
+        Self { disk, file_system, reserve: None, last_measured: Mutex::default() }
+    }
+
+    /// Also keeps a reserve file there. Blocks its thread.
+    #[must_use]
+    pub(crate) fn with_reserve(self) -> Self {
+        let Some(disk) = self.disk else { return self };
+        let reserve = Reserve::open(disk.clone(), reserve::FILE);
+        Self { disk: Some(reserve.watch(disk)), reserve: Some(reserve), ..self }
+    }
+
+    pub(crate) fn reserve(&self) -> Option<Arc<Reserve>> {
+        self.reserve.clone()
+    }
+
+    /// Whether the file system is full, or has run out of space since the start.
+    pub(crate) fn was_short(&self) -> bool {
+        self.reserve.as_deref().is_some_and(Reserve::was_short)
+            || matches!(self.usable_and_total(), Some((0, _)))
     }
 
     /// Queries the free space again.
@@ -51,11 +79,11 @@ impl MetadataSpace {
         add_needs: impl FnOnce(&Budget, Option<u64>) + Send + 'static,
     ) {
         let Some(disk) = self.disk.clone() else { return };
+        let file_system = self.file_system;
         let measured = env.run_blocking(move || {
-            let (space, file_system) = (disk.space()?, disk.file_system().ok().flatten());
-            let budget = Budget::new(reserve_of(space.total));
+            let budget = Budget::new(reserve_of(disk.space()?.total));
             add_needs(&budget, file_system);
-            std::io::Result::Ok(Measurement { space, file_system, budget, claimed: 0 })
+            std::io::Result::Ok(Measurement { space: disk.space()?, budget, claimed: 0 })
         });
         match measured.await {
             Ok(Ok(measurement)) => *self.last_measured.lock() = Some(measurement),
@@ -65,17 +93,20 @@ impl MetadataSpace {
     }
 
     /// Whether so many rows were admitted that the periodic measurement may come too late. Blocks and other programs use the same space.
+    /// It is also outdated by a hidden limit that was found since, or that an idle node has not tested for long.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.last_measured
-            .lock()
-            .as_ref()
-            .is_some_and(|last| last.claimed > last.budget.floor(Priority::Deletion))
+        let is_stale = self.reserve.as_deref().filter(|reserve| reserve.is_stale());
+        is_stale.inspect(|reserve| reserve.consume(0)).is_some()
+            || self.last_measured.lock().as_ref().is_some_and(|last| {
+                let is_limited = self.reserve.as_deref().is_some_and(Reserve::has_hidden_limit);
+                last.claimed > last.budget.floor(Priority::Deletion)
+                    || is_limited != last.budget.has_hidden_limit()
+            })
     }
 
     /// The file system's ID, if known, and its current space. Blocks its thread.
     pub(crate) fn file_system(&self) -> Option<(Option<u64>, Space)> {
-        let id = self.last_measured.lock().as_ref()?.file_system;
-        Some((id, self.disk.as_ref()?.space().ok()?))
+        Some((self.file_system, self.disk.as_ref()?.space().ok()?))
     }
 
     /// Available and total bytes, if known.
@@ -93,11 +124,10 @@ impl MetadataSpace {
         self.last_measured.lock().as_ref().is_none_or(|last| last.allowance(Priority::Compaction) > bytes)
     }
 
-    /// If deletions fail for lack of space, the bytes that let them and their compactions work. A failed engine is reopened only with that much.
-    pub(crate) fn shortfall(&self, has_engine_failed: bool) -> Option<u64> {
-        let needed = if has_engine_failed { Priority::Compaction } else { Priority::Deletion };
+    /// If deletions fail for lack of space, the bytes that let them and their compactions work.
+    pub(crate) fn shortfall(&self) -> Option<u64> {
         let last = self.last_measured.lock();
-        let last = last.as_ref().filter(|last| last.allowance(needed) == 0)?;
+        let last = last.as_ref().filter(|last| last.allowance(Priority::Deletion) == 0)?;
         Some(last.budget.mirror_rewrite_floor().saturating_sub(last.space.available))
     }
 
@@ -123,7 +153,11 @@ impl MetadataSpace {
 
     fn admit(&self, priority: Priority, bytes: u64, charge: u64) -> Result<(), RpcError> {
         let Some(last) = &mut *self.last_measured.lock() else { return Ok(()) };
-        if last.allowance(priority) > bytes {
+        let is_admitted = last.admits(priority, bytes);
+        if let Some(reserve) = self.reserve.as_ref().filter(|_| bytes > 0) {
+            reserve.consume(if is_admitted { charge / ROW_COPIES } else { 0 });
+        }
+        if is_admitted {
             last.claimed += charge;
             return Ok(());
         }
@@ -182,11 +216,12 @@ mod tests {
         let metadata = MetadataSpace::new(None);
         assert!(metadata.check().is_ok());
         let (space, budget) = (Space { available: 20 << 20, total: 48 << 20 }, Budget::new(8 << 20));
-        *metadata.last_measured.lock() = Some(Measurement { space, file_system: None, budget, claimed: 0 });
+        *metadata.last_measured.lock() = Some(Measurement { space, budget, claimed: 0 });
         let admitted = |priority| (0..100).filter(|_| metadata.claim(priority, 1 << 18).is_ok()).count();
-        assert_eq!(admitted(Priority::NewData), 16);
+        assert_eq!(admitted(Priority::NewData), 18);
         assert!(metadata.is_outdated() && metadata.check().is_ok());
-        assert_eq!(admitted(Priority::Deletion), 9);
+        assert!(metadata.claim(Priority::NewData, 1000).is_ok(), "a lock still fits");
+        assert_eq!(admitted(Priority::Deletion), 7);
         let error = metadata.claim(Priority::Deletion, 1 << 18).unwrap_err();
         assert!(matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. }));
     }

@@ -165,6 +165,10 @@ pub enum PlantedBug {
     RefusedWriteStays,
     /// A full node writes a fragment although a recovery point retains the whole copy.
     TrimIgnoresPoints,
+    /// A node keeps no reserve file, and admits rows by the reported free space after a write has failed.
+    ReportedSpaceTrusted,
+    /// Compaction continues although it frees no space.
+    CompactionUnchecked,
     /// A node serves a database that is older than its metadata mirror.
     OlderDatabaseTrusted,
     /// A node reports that it is a current copy, whatever it has missed.

@@ -150,7 +150,11 @@ impl Needs {
             Bug::LayoutUnsigned | Bug::LayoutReplayed | Bug::GossipUnsigned | Bug::StagedUnsigned => {
                 Self::Lies
             }
-            Bug::DeletionsNeedSpace | Bug::RefusedWriteStays | Bug::TrimIgnoresPoints => Self::FullDisks,
+            Bug::ReportedSpaceTrusted
+            | Bug::CompactionUnchecked
+            | Bug::DeletionsNeedSpace
+            | Bug::RefusedWriteStays
+            | Bug::TrimIgnoresPoints => Self::FullDisks,
             Bug::WrittenTwice => Self::K2v,
             _ => Self::Nothing,
         }

@@ -7,6 +7,7 @@ use super::index::DiskId;
 use super::space_limit::SpaceLimit;
 use crate::disk::{Disk, RealDisk};
 use crate::limits;
+use crate::reserve::Reserve;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -44,6 +45,8 @@ pub enum Purpose {
     Read,
     /// The block is already on this disk and is being moved to reclaim space, so it may use a part of `disk_reserve`.
     Maintenance,
+    /// The disk is full, but the block's object has only this many bytes, so it may use the allowance for small objects.
+    SmallObject(u64),
 }
 
 /// Settings of the block store. Sizes are in bytes.
@@ -62,6 +65,8 @@ pub struct BlockConfig {
     /// Free space below which a disk counts as full.
     pub disk_reserve: u64,
     pub space_limit: Arc<SpaceLimit>,
+    /// The reserve of the metadata's file system. Disks on other file systems get their own. With `None`, no disk has a reserve file.
+    pub metadata_reserve: Option<Arc<Reserve>>,
     /// Longest envelope accepted.
     pub max_stored: usize,
     /// How many segment files of each disk are kept open.
@@ -82,6 +87,7 @@ impl Default for BlockConfig {
             verify_on_put: true,
             disk_reserve: limits::DEFAULT_DISK_RESERVE,
             space_limit: Arc::default(),
+            metadata_reserve: None,
             max_stored: limits::MAX_STORED_BLOCK,
             open_segments: limits::OPEN_SEGMENTS_PER_DISK,
             reads_per_disk: limits::DEFAULT_READS_PER_DISK,

@@ -21,6 +21,7 @@
 mod config;
 mod count;
 pub mod disk_health;
+mod disk_reserve;
 mod error;
 pub mod format;
 mod free_space;
@@ -30,7 +31,9 @@ mod pack;
 pub mod place;
 mod plain;
 mod retained;
+mod returns;
 mod scan;
+mod small_objects;
 mod space_limit;
 mod stats;
 mod upkeep;
@@ -103,6 +106,7 @@ struct Inner {
     has_refused: AtomicBool,
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
+    small_objects: small_objects::Sizes,
     counted: AtomicBool,
     is_retaining: AtomicBool,
     retained_changes: AtomicU64,
@@ -168,6 +172,7 @@ impl BlockStore {
             file_losses,
             has_refused: AtomicBool::new(false),
             unreadable,
+            small_objects: small_objects::Sizes::default(),
             counted,
             is_retaining: AtomicBool::new(false),
             retained_changes: AtomicU64::new(0),
@@ -434,6 +439,7 @@ impl BlockStore {
         let mut order = self.order(hash);
         if order.is_empty() {
             // Another process may have freed space on a full disk.
+            self.0.disks.read().volumes.values().for_each(|volume| volume.reserve.record_use());
             self.check_disks().await?;
             order = self.order(hash);
         }

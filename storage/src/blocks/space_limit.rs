@@ -1,8 +1,9 @@
 //! Enforces the disk space limit that a machine's owner (its *host*) has set. All nodes and disks of the machine share the limit.
 //!
 //! Usage is measured every second by the `hosting` module. In between, each write adds its size, so that a burst cannot overrun the limit.
+//! The allowance for small objects lies below the limit.
 
-use crate::budget::{Priority, ROW_COPIES, reserve_of};
+use crate::budget::{Priority, ROW_COPIES, reserve_of, small_object_allowance, small_rows_allowance};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,6 +14,15 @@ pub struct SpaceLimit {
     limit: AtomicU64,
     blocks: AtomicU64,
     metadata: AtomicU64,
+}
+
+/// The reserve from which the allowance for small objects is derived. A small limit must leave most of its space to other data.
+fn reserve_below(limit: u64) -> u64 {
+    reserve_of(limit).min(limit / 4)
+}
+
+fn large_data_limit(limit: u64) -> u64 {
+    limit - small_object_allowance(reserve_below(limit), 0)
 }
 
 impl Default for SpaceLimit {
@@ -37,9 +47,9 @@ impl SpaceLimit {
         self.blocks.load(Relaxed).saturating_add(self.metadata.load(Relaxed))
     }
 
-    /// The bytes left below the limit, or `None` if there is no limit.
+    /// The bytes that large data may still use, or `None` if there is no limit.
     pub fn free(&self) -> Option<u64> {
-        self.limit().map(|limit| limit.saturating_sub(self.used()))
+        self.limit().map(|limit| large_data_limit(limit).saturating_sub(self.used()))
     }
 
     pub fn is_reached(&self) -> bool {
@@ -52,7 +62,14 @@ impl SpaceLimit {
 
     /// Counts a new block, unless the limit is reached. Returns whether it may be written.
     pub(super) fn claim_block(&self, bytes: u64) -> bool {
-        let is_allowed = !self.is_reached();
+        self.claim_block_of(u64::MAX, bytes)
+    }
+
+    /// As `claim_block`, for a block of an object whose size is known.
+    pub(super) fn claim_block_of(&self, object_bytes: u64, bytes: u64) -> bool {
+        let is_allowed = self.limit().is_none_or(|limit| {
+            self.used() < large_data_limit(limit) + small_object_allowance(reserve_below(limit), object_bytes)
+        });
         if is_allowed {
             self.blocks.fetch_add(bytes, Relaxed);
         }
@@ -64,12 +81,25 @@ impl SpaceLimit {
         self.claim_metadata(Priority::NewData, bytes)
     }
 
-    /// As `claim_rows`, for any priority. The reserve lies above the limit, so that new data can use all that the host offers.
-    pub(crate) fn claim_metadata(&self, priority: Priority, bytes: u64) -> bool {
+    /// Whether rows of this size may be written. The rest of the reserve lies above the limit, so that new data can use all that the host offers.
+    pub(crate) fn admits_rows(&self, priority: Priority, bytes: u64) -> bool {
         let Some(limit) = self.limit() else { return true };
-        let margin = reserve_of(limit) - priority.floor(reserve_of(limit));
-        // The host may lower the limit to any value, so what frees space has no bound.
-        let is_allowed = priority >= Priority::Compaction || self.used() < limit.saturating_add(margin);
+        let bound = match priority {
+            Priority::NewData => {
+                large_data_limit(limit) + small_rows_allowance(reserve_below(limit), priority, bytes)
+            }
+            Priority::Maintenance => {
+                limit.saturating_add(reserve_of(limit) - priority.floor(reserve_of(limit)))
+            }
+            // The host may lower the limit to any value, so what frees space has no bound.
+            Priority::Compaction | Priority::Deletion => return true,
+        };
+        self.used() < bound
+    }
+
+    /// As `claim_rows`, for any priority.
+    pub(crate) fn claim_metadata(&self, priority: Priority, bytes: u64) -> bool {
+        let is_allowed = self.admits_rows(priority, bytes);
         if is_allowed {
             self.metadata.fetch_add(bytes * ROW_COPIES, Relaxed);
         }
@@ -90,6 +120,18 @@ mod tests {
         assert_eq!((0..100).filter(|_| space.claim_rows(10)).count(), 0);
         space.update(Some(1000), 500, 60);
         assert!(space.claim_block(100) && space.claim_rows(10));
+    }
+
+    #[test]
+    fn small_objects_continue_after_large_data_and_stop_at_the_limit() {
+        let (space, limit) = (SpaceLimit::default(), 200_000_000);
+        space.update(Some(limit), 0, 0);
+        for bytes in [1 << 20, 500_000] {
+            while space.claim_block_of(if bytes == 1 << 20 { 16 << 20 } else { bytes }, bytes) {}
+            assert!(space.is_reached() && space.used() + 1_000_000 < limit);
+        }
+        while space.claim_block_of(50_000, 50_000) && space.claim_rows(200) {}
+        assert!((limit..limit + 51_000).contains(&space.used()) && !space.claim_rows(1));
     }
 
     #[test]

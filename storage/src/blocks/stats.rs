@@ -51,7 +51,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         retained_bytes: usage.retained_bytes(),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
         health,
-        file_system: volume.file_system.filter(|_| volume.capacity.is_none()),
+        file_system: volume.pool.filter(|_| volume.capacity.is_none()),
     }
 }
 

@@ -15,12 +15,19 @@ pub struct SegmentUsage {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub live_blocks: u64,
+    /// The part of the file that takes no space.
+    pub hole_bytes: u64,
 }
 
 impl SegmentUsage {
-    /// Bytes that compaction would free.
+    /// The part of the file that no block needs, including holes.
     pub fn dead_bytes(&self) -> u64 {
         self.file_bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// The dead bytes that still take space, which compaction would free.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        self.dead_bytes().saturating_sub(self.hole_bytes)
     }
 }
 
@@ -76,6 +83,10 @@ impl Usage {
     pub(super) fn set_file_bytes(&mut self, segment: u32, bytes: u64) {
         let before = std::mem::replace(&mut self.segments.entry(segment).or_default().file_bytes, bytes);
         self.total.file_bytes = self.total.file_bytes - before + bytes;
+    }
+
+    pub(super) fn hole_bytes_of(&self, segment: u32) -> u64 {
+        self.segments.get(&segment).map_or(0, |usage| usage.hole_bytes)
     }
 
     pub(super) fn set_hole_bytes(&mut self, segment: u32, bytes: u64) {
@@ -179,6 +190,7 @@ impl Usage {
             file_bytes: segment.file_bytes,
             live_bytes: clamp_to_zero(segment.live.bytes),
             live_blocks: clamp_to_zero(segment.live.blocks),
+            hole_bytes: segment.hole_bytes,
         };
         self.segments.iter().map(|(number, segment)| (*number, usage(segment))).collect()
     }

@@ -3,6 +3,7 @@
 //! Unless noted, every function does blocking I/O, so `BlockStore` calls it on a blocking thread.
 
 use super::disk_health::{Event, Health, Monitor};
+use super::disk_reserve::DiskReserve;
 use super::error::BlockError;
 use super::format::{
     BLOCKS, HEADER, RecordHeader, RecordKind, SEGMENTS, TMP, check_record, plain_path, record_size,
@@ -12,6 +13,7 @@ use super::index::{DiskAddress, DiskId, Location};
 use super::marker::{self, MarkerFault, log_corrupt_marker};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
+use super::returns::Returns;
 use super::usage::Usage;
 use super::{BlockConfig, Purpose};
 use crate::budget::Budget;
@@ -59,7 +61,11 @@ pub(super) struct Volume {
     identity: Identity,
     /// The file system that the directory was on when it was opened.
     pub(super) file_system: Option<u64>,
+    /// See [`Disk::pool`].
+    pub(super) pool: Option<u64>,
     pub(super) devices: Vec<String>,
+    pub(super) reserve: DiskReserve,
+    pub(super) returns: Mutex<Returns>,
     /// Whether a disk check is running, and how many more have fallen due meanwhile.
     pub(super) is_checking: AtomicBool,
     pub(super) missed_checks: AtomicU32,
@@ -130,6 +136,7 @@ impl Volume {
         }
         let total = disk.space().map_or(0, |space| space.total);
         let file_system = disk.file_system().ok().flatten();
+        let (reserve, disk) = DiskReserve::watch(disk, &config);
         let volume = Self {
             id,
             name,
@@ -138,7 +145,10 @@ impl Volume {
             read_only,
             identity,
             file_system,
+            pool: disk.pool(),
             devices: disk.devices(),
+            reserve,
+            returns: Mutex::default(),
             is_checking: AtomicBool::new(false),
             missed_checks: AtomicU32::new(0),
             reopen_attempts: AtomicU32::new(0),

@@ -60,6 +60,7 @@ impl BlockStore {
     /// The periodic check of all disks. Call it every few seconds and no more often, because a disk that misses several counts as hanging.
     pub async fn refresh(&self) -> Result<(), BlockError> {
         for volume in self.0.disks.read().volumes.values() {
+            volume.returns.lock().count_check();
             // Count missed checks rather than elapsed time, so that a suspended process does not conclude that its disks hang.
             if volume.is_checking.load(Ordering::Relaxed)
                 && volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS
@@ -102,6 +103,7 @@ impl BlockStore {
                     matches!(marker::read(&*volume.disk, &identity), Ok(Some(id)) if id != volume.id);
                 volume.is_replaced.store(is_replaced, Ordering::Relaxed);
             }
+            volume.maintain_reserve();
             volume.try_writing();
             volume.missed_checks.store(0, Ordering::Relaxed);
             volume.is_checking.store(false, Ordering::Relaxed);
@@ -127,7 +129,7 @@ impl BlockStore {
         if marker::owner(&*disk)?.is_some() {
             return Err(AcceptError::NotEmpty);
         }
-        if !disk.file_system().is_ok_and(|found| found.is_some() && found != system) {
+        if disk.pool().is_none_or(|found| Some(found) == system) {
             return Err(AcceptError::NotMounted);
         }
         Ok(marker::initialize(&*disk, &self.0.identity, id)?)

@@ -11,6 +11,7 @@
 //!   they still read back until the crash (as Linux does);
 //! - **bit rot**, truncation and loss of files at rest, on request;
 //! - a **full** disk (writes stop part-way), a **read-only** one, **failing reads**;
+//! - a **quota** that the reported free space does not show, and a **snapshot** that keeps the space of removed files;
 //! - a **lost** disk: unplugged ([`MemoryDisk::unplug`]: every operation fails), or its directory removed under
 //!   a running node ([`MemoryDisk::wipe`]: open files live on until they are closed, as on Unix).
 //!
@@ -22,14 +23,11 @@
 mod model;
 
 use super::{Access, Disk, DiskFile, Entry, Space, create_with};
-use model::{Change, Inode, Node, SplitMix, State, children, fault, not_found, parent};
+use model::{Change, Inode, Node, SplitMix, State, UNBOUNDED, children, fault, not_found, parent};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
-
-/// The default disk size, which is effectively unlimited.
-const UNBOUNDED: u64 = 1 << 40;
 
 /// A simulated data directory. Clones share it.
 #[derive(Clone)]
@@ -177,11 +175,22 @@ impl MemoryDisk {
         self.state.lock().capacity = bytes;
     }
 
+    /// Sets a limit that [`Disk::space`] does not show.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.state.lock().quota = bytes;
+    }
+
+    /// Takes or deletes a snapshot of the file system. Removing a file that is in it frees no space.
+    pub fn set_snapshot(&self, exists: bool) {
+        let mut state = self.state.lock();
+        state.snapshot = state.sizes().filter(|_| exists).collect();
+    }
+
     /// Sets the space that files outside this directory take, such as the metadata. Returns whether they fit.
     pub fn set_other_bytes(&self, bytes: u64) -> bool {
         let mut state = self.state.lock();
         state.other_bytes = bytes;
-        state.used() + bytes <= state.capacity
+        state.used() + bytes <= state.capacity.min(state.quota.unwrap_or(u64::MAX))
     }
 
     /// Sets the ID of its file system. All disks begin with the same.
@@ -449,15 +458,28 @@ impl DiskFile for MemoryFile {
         self.ensure_writable()?;
         let mut state = self.state.lock();
         state.begin_mutation()?;
-        // Computing usage is slow, so a disk with the default capacity is treated as never full.
-        let free_space = if state.capacity < UNBOUNDED { state.available() } else { UNBOUNDED };
+        let (free_space, error) = state.writable();
         let inode = self.inode(&mut state)?;
         let offset = offset as usize;
         let growth = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
         let writable_len = bytes.len().saturating_sub(growth.saturating_sub(free_space) as usize);
         Inode::write(&mut inode.current, offset, &bytes[..writable_len]);
         inode.pending.push(Change::Write { offset, bytes: bytes[..writable_len].to_vec() });
-        if writable_len < bytes.len() { Err(fault(ErrorKind::StorageFull, "no space left")) } else { Ok(()) }
+        if writable_len < bytes.len() { Err(error) } else { Ok(()) }
+    }
+
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        self.ensure_writable()?;
+        let mut state = self.state.lock();
+        state.begin_mutation()?;
+        let (free_space, error) = state.writable();
+        let inode = self.inode(&mut state)?;
+        inode.allocated = range.end.min(inode.size() + free_space);
+        if inode.allocated < range.end { Err(error) } else { Ok(()) }
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.inode(&mut self.state.lock())?.size())
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {

@@ -74,6 +74,10 @@ pub trait Disk: Send + Sync + 'static {
     fn exists(&self, path: &str) -> io::Result<bool>;
     /// Total and free space.
     fn space(&self) -> io::Result<Space>;
+    /// Asks the file system to free the space of removed files now. btrfs otherwise waits for its next commit.
+    fn settle(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// The path at which other processes can open a file, or `None` if they cannot.
     fn file_name(&self, _path: &str) -> Option<String> {
         None
@@ -93,6 +97,10 @@ pub trait Disk: Send + Sync + 'static {
     /// unmounted disk. `None` if unknown.
     fn file_system(&self) -> io::Result<Option<u64>> {
         Ok(None)
+    }
+    /// An ID that is equal for directories that share their free space, such as btrfs subvolumes and ZFS datasets. `None` if unknown.
+    fn pool(&self) -> Option<u64> {
+        self.file_system().ok().flatten()
     }
 }
 
@@ -144,6 +152,14 @@ pub trait DiskFile: Send + Sync + 'static {
     /// How much of the length takes no space on the disk.
     fn hole_bytes(&self) -> io::Result<u64> {
         Ok(0)
+    }
+    /// Reserves space for the range without writing it. Not every file system supports it, and some only pretend to.
+    fn allocate(&self, _range: Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// The space that the file takes on the disk.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.len()?.saturating_sub(self.hole_bytes()?))
     }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;

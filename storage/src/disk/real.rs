@@ -231,6 +231,15 @@ impl Disk for RealDisk {
         Ok(Space { total: stat.f_blocks.saturating_mul(stat.f_frsize), available })
     }
 
+    #[cfg(target_os = "linux")]
+    fn settle(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(open_dir(&self.root)?)?)
+    }
+
+    fn pool(&self) -> Option<u64> {
+        Some(xxhash_rust::xxh3::xxh3_64(Backing::of(&self.root).ok()?.volume.as_bytes()))
+    }
+
     fn file_name(&self, path: &str) -> Option<String> {
         // A path that is not valid UTF-8 cannot be returned.
         std::path::absolute(self.full_path(path)).ok()?.into_os_string().into_string().ok()
@@ -364,6 +373,12 @@ impl DiskFile for RealFile {
         use rustix::fs::{FallocateFlags, fallocate};
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         Ok(fallocate(&self.file, flags, range.start, range.end - range.start)?)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        let flags = rustix::fs::FallocateFlags::empty();
+        Ok(rustix::fs::fallocate(&self.file, flags, range.start, range.end - range.start)?)
     }
 
     #[cfg(target_os = "linux")]

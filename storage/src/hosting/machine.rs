@@ -46,6 +46,8 @@ impl Machine {
         let applied = Mutex::new(Applied { settings: HostSettings::load(&file)?, ..Applied::default() });
         let (space_limit, nodes, refreshing) = Default::default();
         let machine = Arc::new(Self { env: env.clone(), file, space_limit, nodes, applied, refreshing });
+        // A node sizes its reserve file by the limit as soon as it starts.
+        machine.space_limit.update(machine.applied.lock().settings.capacity, 0, 0);
         let this = machine.clone();
         env.spawn("hosting file", async move {
             loop {
@@ -176,7 +178,7 @@ pub fn apply_limit(limit: &SpaceLimit, limit_bytes: Option<u64>, nodes: &[Arc<Ba
     }
 }
 
-/// An estimate of the space of a node's database and of all its copies.
+/// An estimate of the space of a node's database, all its copies, and the reserve files.
 fn metadata_bytes(background: &Background) -> u64 {
     let stats = background.node.rows.engine.stats();
     let database = stats.bytes();
@@ -186,5 +188,5 @@ fn metadata_bytes(background: &Background) -> u64 {
     let disks = background.node.blocks.store.disks().len() as u64;
     let mirrors = background.recovery.status().mirror_bytes.max(database * disks);
     let snapshots = background.snapshots.as_ref().map_or(0, |snapshots| snapshots.count() as u64) * database;
-    database + journal + mirrors + snapshots
+    database + journal + mirrors + snapshots + background.node.blocks.store.reserve_file_bytes()
 }

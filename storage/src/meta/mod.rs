@@ -180,6 +180,11 @@ pub trait Engine: View + 'static {
         self.stats().bytes()
     }
 
+    /// Runs `work` while commits wait, if this engine can hold them back.
+    fn without_commits(&self, work: &mut dyn FnMut()) {
+        work();
+    }
+
     /// Whether writes are disabled after an earlier failure.
     fn is_poisoned(&self) -> bool;
 }

@@ -3,14 +3,20 @@
 use super::Node;
 use crate::blocks::BlockError;
 use crate::budget::{Budget, Priority, total_bytes};
+use crate::reserve::Needs;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::table::RowBytes;
+use std::time::Duration;
+
+/// If the engine's unflushed rows do not fit, it may fail again at once. Each restart interrupts reads, so it first runs for this long.
+const MIN_UPTIME_WITHOUT_SPACE: Duration = Duration::from_secs(30);
 
 impl Node {
     /// Measures the metadata's file system. The engine and the data disks on it learn what the other needs.
     pub(crate) async fn measure_space(&self) {
         let (engine, store) = (self.rows.engine.clone(), self.blocks.store.clone());
+        let reserve = self.rows.metadata_space.reserve();
         let add_needs = move |budget: &Budget, file_system| {
             let (unflushed, compaction) = (engine.unflushed_bytes(), engine.largest_compaction());
             let shared = store.budgets_on(file_system);
@@ -18,8 +24,22 @@ impl Node {
                 budget.set_engine(unflushed, compaction);
             }
             budget.set_mirror(shared.iter().map(|shared| shared.mirror()).max().unwrap_or(0));
+            let Some(reserve) = reserve else { return };
+            if engine.is_poisoned() && reserve.held_bytes() > 0 && !reserve.release_if_short() {
+                // A failed flush has removed its file, so only a larger trial can tell.
+                reserve.suspect_limit();
+            }
+            let host = store.space_limit().limit().zip(store.space_limit().free());
+            let needs = Needs { stored: store.file_bytes(), working: unflushed + compaction, host };
+            reserve.maintain(needs, budget, |trial| engine.without_commits(trial));
         };
         self.rows.metadata_space.measure(&self.env, add_needs).await;
+    }
+
+    /// Whether a restart would let a failed metadata engine take deletions.
+    pub fn can_reopen_engine(&self) -> bool {
+        let (space, uptime) = (&self.rows.metadata_space, self.env.now().saturating_sub(self.started));
+        space.check().is_ok() && (space.has_free_space(0) || uptime >= MIN_UPTIME_WITHOUT_SPACE)
     }
 
     /// Counts rows of this size against the free space and the host's limit, or refuses them.
@@ -61,7 +81,7 @@ impl Node {
         }
         let check = |priority| {
             self.rows.metadata_space.check_for(priority, bytes)?;
-            let is_allowed = self.blocks.store.space_limit().claim_metadata(priority, 0);
+            let is_allowed = self.blocks.store.space_limit().admits_rows(priority, bytes);
             if is_allowed { Ok(()) } else { Err(RpcError::from(BlockError::NoSpace)) }
         };
         if check(Priority::NewData).is_ok() {

@@ -163,6 +163,11 @@ impl Engine for RecordingEngine {
         self.inner.allocated_bytes()
     }
 
+    fn without_commits(&self, work: &mut dyn FnMut()) {
+        let _guard = self.committing.lock();
+        work();
+    }
+
     fn is_poisoned(&self) -> bool {
         self.inner.is_poisoned()
     }

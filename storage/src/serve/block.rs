@@ -27,7 +27,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{BlockRefRow, TableId, placement_hash_of_block};
+use hayloft_common::schema::{BlockOwner, BlockRefRow, TableId, placement_hash_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, slice};
 use hayloft_proto_rpc::cluster::Cluster;
@@ -183,12 +183,7 @@ impl Service {
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Store };
                 let redo = RedoRecord { epoch, write, staged };
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
-                let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
-                let location = written.inspect_err(|error| {
-                    if error.is_unwritable() {
-                        self.node.blocks.store.record_refusal();
-                    }
-                })?;
+                let location = self.write_block(purpose, block, &redo.write, envelope, encoded).await?;
                 put_guard.set_location(location);
                 replaced = existing.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
@@ -215,6 +210,29 @@ impl Service {
         }
         outcome.rows.truncate(rows);
         Ok(WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
+    }
+
+    /// Writes a client's block. The last row of `write` is its reference. Parts belong to large objects, so they get no allowance.
+    async fn write_block(
+        &self,
+        purpose: Purpose,
+        block: Hash,
+        write: &WriteRows,
+        envelope: Bytes,
+        redo: Bytes,
+    ) -> Result<Location, BlockError> {
+        let store = &self.node.blocks.store;
+        let mut written = store.put_with_redo(purpose, block, envelope.clone(), redo.clone()).await;
+        if matches!(written, Err(BlockError::NoSpace))
+            && let Some(Ok(reference)) = write.rows.last().map(|row| check_reference(row, None))
+            && matches!(reference.owner, BlockOwner::Object { .. })
+        {
+            written = store.put_in_allowance(reference.version, block, envelope, redo).await;
+        }
+        if written.as_ref().is_err_and(BlockError::is_unwritable) {
+            store.record_refusal();
+        }
+        written
     }
 
     /// Takes a block's lock and reads its index entry. The lock is exclusive if the put will replace a fragment (invariant B8).

@@ -109,6 +109,9 @@ kinds! {
         HostLimitReached "The space that the host of {subject} offers is full."
         HostLimitNear "The space that the host of {subject} offers is nearly full: {measure} of {of} left."
     }
+    "space.md#zfs-and-btrfs-snapshots" {
+        SpaceNotFreed "Deleting data on {subject} frees no space."
+    }
     "space.md#the-forecast" {
         NodeFillingUp "Storage node {subject} will be full in about {measure}."
     }

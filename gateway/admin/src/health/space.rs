@@ -23,9 +23,11 @@ pub(super) fn space_problems(facts: &Facts) -> Vec<Problem> {
 
 fn node_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem> {
     let (node, mut found) = (facts.subject(id), Vec::new());
-    let advice = |first: &str| [first, &remedies(facts, id), &other_files(report)].concat();
+    let causes = quota(report).to_owned() + &snapshots(facts, id, report);
+    let advice = |first: &str| [&causes, first, &remedies(facts, id), &other_files(report)].concat();
     if let Some(bytes) = report.space.and_then(|space| space.shortfall_bytes) {
-        let advice = format!("Move at least {} of other files off it, or enlarge it.", human_size(bytes));
+        let advice =
+            format!("{causes}Move at least {} of other files off it, or enlarge it.", human_size(bytes));
         return vec![Problem::new(Kind::MetadataExhausted, node, advice).measure(bytes, Unit::Bytes)];
     }
     for disk in &report.status.disks {
@@ -49,12 +51,13 @@ fn node_problems(facts: &Facts, id: NodeId, report: &NodeReport) -> Vec<Problem>
 fn host_limit_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     let hosting = report.hosting?;
     let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
-    let available = limit.saturating_sub(hosting.used_bytes);
+    // The last part of the limit is only for small objects.
+    let available = if hosting.free_bytes == Some(0) { 0 } else { limit.saturating_sub(hosting.used_bytes) };
     if available > 0 && !is_low(available, limit) {
         return None;
     }
     let advice = format!(
-        "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
+        "The node uses {} of {}, and keeps the last part for small objects. Have `hayloft capacity SIZE` run on that machine, delete data, or \
          replace the node with a larger one.{}",
         human_size(hosting.used_bytes),
         human_size(limit),
@@ -135,6 +138,42 @@ fn remedies(facts: &Facts, id: NodeId) -> String {
         .collect()
 }
 
+/// Like [`snapshots`], a cause that comes first in the advice, and ends with a space.
+fn quota(report: &NodeReport) -> &'static str {
+    if report.space.is_some_and(|space| space.has_hidden_limit) {
+        "Its file system refuses writes although it reports free space, as at a quota or on a pool's full branch. Raise the quota, or free \
+         space as follows. "
+    } else {
+        ""
+    }
+}
+
+fn snapshots(facts: &Facts, id: NodeId, report: &NodeReport) -> String {
+    let bytes = report.space.map_or(0, |space| space.unreturned_bytes);
+    if bytes == 0 {
+        return String::new();
+    }
+    format!(
+        "Deleting {} there has freed no space, most likely because snapshots of the file system keep it. Delete the ZFS or btrfs snapshots of \
+         the volume on {}, and exclude it from scheduled ones. ",
+        human_size(bytes),
+        facts.cli_name(id)
+    )
+}
+
+/// Nodes on which deleting frees no space.
+pub(super) fn unreturned_space(facts: &Facts) -> Vec<Problem> {
+    let warning = |(id, report): (NodeId, &NodeReport)| {
+        let bytes = report.space?.unreturned_bytes;
+        // The advice for a full disk has it already.
+        (bytes > 0 && !report.status.disks.iter().any(is_full)).then(|| {
+            let advice = snapshots(facts, id, report).trim_end().to_owned();
+            Problem::new(Kind::SpaceNotFreed, facts.subject(id), advice).measure(bytes, Unit::Bytes)
+        })
+    };
+    facts.reports_by_node().filter_map(warning).collect()
+}
+
 /// Names other programs' files, unless they are so small that they may be the file system's overhead.
 fn other_files(report: &NodeReport) -> String {
     let account = report.space.unwrap_or_default().account;
@@ -142,7 +181,8 @@ fn other_files(report: &NodeReport) -> String {
         return String::new();
     }
     format!(
-        " Other files take {} of this node's disks: move them away if you can.",
+        " Other files take {} of this node's disks: move them away if you can. That includes \
+         snapshots of the file system, which keep deleted data until you delete them.",
         human_size(account.other_bytes)
     )
 }
@@ -230,6 +270,19 @@ mod tests {
             Some(StoredData { locked_bytes: Some(2 * GB), upload_bytes: 3 * GB, ..StoredData::default() });
         report(&mut facts, 0).space.get_or_insert_default().account.other_bytes = 4 * GB;
         assert!(causes.iter().all(|cause| assess(&facts).advice[0].contains(cause)));
+    }
+
+    #[test]
+    fn snapshots_and_quotas_are_named_when_a_node_has_observed_them() {
+        let mut facts = cluster(&[0], 1);
+        report(&mut facts, 0).space.get_or_insert_default().unreturned_bytes = 2 * GB;
+        assert!(assess(&facts).warnings[0].contains("Delete the ZFS or btrfs snapshots"));
+        report(&mut facts, 0).status.disks[0].available = 0;
+        report(&mut facts, 0).space.get_or_insert_default().has_hidden_limit = true;
+        let advice = assess(&facts).advice.concat();
+        assert!(
+            advice.contains("Raise the quota") && advice.contains("Deleting 2.0 GB there has freed no space")
+        );
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::problem::{Problem, Subject};
 use super::problems::connection;
 use super::recovery::recovery_warnings;
 use super::single_points::single_points;
-use super::space::forecasts;
+use super::space::{forecasts, unreturned_space};
 use super::spool::{nearly_full_spool, witness_status};
 use hayloft_common::capability::{Capability, OldMember, list_members};
 use hayloft_common::hash::Hash;
@@ -30,7 +30,7 @@ pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     all.extend(recovery_warnings(facts));
     all.extend(failing_workers(facts).chain(feeds).chain(open_review(facts)).map(Warning::fault));
     all.extend(leave_requests(facts));
-    all.extend(forecasts(facts).into_iter().map(Warning::notice));
+    all.extend(unreturned_space(facts).into_iter().chain(forecasts(facts)).map(Warning::notice));
     if let Some(spool) = witness_status(facts).as_ref().and_then(nearly_full_spool) {
         // With all nodes up, the spool is already draining.
         let is_draining = facts.layout.storage_nodes().into_iter().all(|id| facts.state(id) == NodeState::Up);

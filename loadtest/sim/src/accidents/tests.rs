@@ -135,8 +135,9 @@ fn a_last_survivor_stays_the_cluster_when_the_lost_machines_return() {
 fn a_gateway_that_ignores_the_choice_goes_back_to_the_lost_machines() {
     let error =
         reboot_after_a_last_survivor(Some(Bug::ChoiceIgnored), Signatures::FromStart, false).unwrap_err();
+    // Timing decides whether a client first meets the lost machines' old objects, or misses the survivor's new ones.
     assert!(
-        error.ends_with("a deleted object has come back") || error.ends_with("[survived/1] is missing"),
+        error.contains("a deleted object has come back") || error.contains("[survived/1] is missing"),
         "{error}"
     );
 }

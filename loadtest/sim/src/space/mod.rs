@@ -1,21 +1,27 @@
 //! Fills the cluster that the faults have left, and frees it again. It checks that:
 //!
 //! - no node exceeds its disks' reserve or its host's limit by more than the stated margin;
+//! - compaction stops beside a file system's snapshot, and a quota that the free space does not show stops no deletion;
 //! - every refusal is for lack of space, no refused write is ever read, and nothing acknowledged is lost;
 //! - deleting and releasing recovery points make the cluster writable, unless locks hold the space, which the status then says.
 
 mod client;
 mod nodes;
+mod snapshots;
 
 use super::clients::SimContext;
 use super::knobs::pick;
+use super::net::HostId;
 use anyhow::{Context as _, bail, ensure};
 use client::{Client, Kind, LARGE, Protection};
+use futures::future::OptionFuture;
 use hayloft_gateway::admin::health::Monitor;
+use hayloft_storage::recovery::Mirror;
 use nodes::Nodes;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, RngExt as _};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -40,7 +46,13 @@ async fn run(ctx: &SimContext, takes_points: bool) -> anyhow::Result<()> {
     );
     let client = Client::create(ctx, protection).await?;
     let mut nodes = Nodes::share_disks(&ctx.world).await;
-    nodes.shrink(random);
+    if random.random_bool(0.3) {
+        snapshots::check(ctx).await?;
+    }
+    nodes.shrink(random).await;
+    if nodes.hosts().any(|host| nodes.has_quota(host)) {
+        ctx.tally("space: hidden quota");
+    }
     tokio::select! { biased;
         error = nodes.watch() => return Err(error),
         result = fill_and_free(ctx, &nodes, client, takes_points, random) => result?,
@@ -60,14 +72,8 @@ async fn fill_and_free(
 ) -> anyhow::Result<()> {
     let world = &ctx.world;
     fill(&mut client, random).await?;
-    let mirrors = || {
-        nodes
-            .hosts()
-            .filter(|_| takes_points)
-            .filter_map(|host| Some(world.background(host)?.recovery.clone()))
-    };
-    for mirror in mirrors() {
-        mirror.enable().await?;
+    for host in nodes.hosts().filter(|_| takes_points) {
+        with_mirror(ctx, nodes, host, |mirror| async move { Ok(mirror.enable().await.map(drop)?) }).await?;
     }
     if world.running_gateway(0).is_some_and(|daemon| daemon.gateway.control.has_coding()) {
         client.convert().await?;
@@ -81,8 +87,10 @@ async fn fill_and_free(
     }
     client.check_refused().await?;
     client.check_and_delete().await?;
-    for mirror in mirrors() {
-        mirror.release(&mirror.point_ids()).await?;
+    for host in nodes.hosts().filter(|_| takes_points) {
+        let release =
+            |mirror: Arc<Mirror>| async move { Ok(mirror.release(&mirror.point_ids()).await.map(drop)?) };
+        with_mirror(ctx, nodes, host, release).await?;
     }
     if client.locked_bytes() > 0 {
         return check_locks_are_named(ctx, client.locked_bytes()).await;
@@ -100,6 +108,24 @@ async fn fill_and_free(
     client.check_refused().await?;
     ctx.tally("space: writable again");
     Ok(())
+}
+
+/// Runs an operator's command. A node whose engine was the first to meet its quota restarts, so the command is repeated there.
+async fn with_mirror<F: Future<Output = anyhow::Result<()>>>(
+    ctx: &SimContext,
+    nodes: &Nodes,
+    host: HostId,
+    command: impl Fn(Arc<Mirror>) -> F,
+) -> anyhow::Result<()> {
+    let mut repeats = if nodes.has_quota(host) { 6 } else { 0 };
+    loop {
+        let mirror = ctx.world.background(host).map(|background| background.recovery.clone());
+        match OptionFuture::from(mirror.map(&command)).await {
+            None | Some(Err(_)) if repeats > 0 => repeats -= 1,
+            result => return result.unwrap_or(Ok(())),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn fill(client: &mut Client, random: &mut StdRng) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Small disks and hosts' limits, and the check that the nodes stay within them.
+//! Small and unequal disks, hidden quotas and hosts' limits, and the check that the nodes stay within them.
 
 use crate::log::FAULT;
 use crate::net::HostId;
@@ -19,9 +19,13 @@ use std::time::Duration;
 const FREE_BYTES: Range<u64> = 1 << 20..3 << 19;
 /// By how much `deploy/docs/hosting.md` lets records exceed a limit, apart from compaction.
 const RECORD_MARGIN: u64 = 4 << 20;
+/// What small objects may use of a disk's reserve.
+const SMALL_OBJECTS: u64 = SHARED_RESERVE / 8 * 3;
 
 #[derive(Clone, Copy)]
 struct Bound {
+    /// Whether the disks' limits are quotas, which their free space does not show.
+    is_hidden: bool,
     /// The host's limit. Without one, the disks are small.
     limit: Option<u64>,
     /// What the node may store in all.
@@ -71,38 +75,72 @@ impl Nodes {
     }
 
     /// Leaves each node with a role little space: on its disks, or under its host's limit.
-    pub(super) fn shrink(&mut self, random: &mut StdRng) {
+    pub(super) async fn shrink(&mut self, random: &mut StdRng) {
         for host in self.world.storage_hosts().filter(|host| !self.world.is_gone(*host)) {
             let Some(node) = self.world.node(host) else { continue };
             if !node.control.cluster.layout().has_role(node.id) {
                 continue;
             }
             let (free, disks) = (random.random_range(FREE_BYTES), self.world.disks(host));
+            let has_limit = random.random_bool(0.5);
+            if has_limit {
+                // The reserve files shrink to fit a limit, which would add to the free space.
+                self.set_limit(host, Some(self.used(host) + free));
+                tokio::time::sleep(Duration::from_secs(5)).await;
+            }
             let mut bytes = self.used(host) + free;
-            let limit = random.random_bool(0.5).then_some(bytes);
-            for disk in disks.iter().filter(|_| limit.is_none()) {
+            if has_limit {
+                // The last 3/32 of a small limit are only for small objects.
+                bytes += SMALL_OBJECTS.min(bytes * 3 / 29);
+            }
+            let limit = has_limit.then_some(bytes);
+            let is_hidden = limit.is_none() && random.random_bool(0.5);
+            let weights: Vec<u64> = disks.iter().map(|_| random.random_range(1..8)).collect();
+            for (disk, weight) in disks.iter().zip(&weights).filter(|_| limit.is_none()) {
                 let Ok(space) = disk.space() else { continue };
                 let working_space = mirror_bytes(disk);
-                disk.set_capacity(
-                    space.total - space.available
-                        + SHARED_RESERVE
-                        + working_space
-                        + free / disks.len() as u64,
-                );
+                let size = space.total - space.available
+                    + working_space
+                    + free * weight / weights.iter().sum::<u64>();
+                if is_hidden {
+                    disk.set_quota(Some(size));
+                } else {
+                    disk.set_capacity(size + SHARED_RESERVE);
+                }
                 bytes += working_space;
             }
+            let name = self.world.name(host);
             self.world
                 .log
-                .event(FAULT, format!("{} has {free} bytes left; limit: {limit:?}", self.world.name(host)));
+                .event(FAULT, format!("{name} has {free} bytes left; limit: {limit:?}; quota: {is_hidden}"));
             let store = &node.blocks.store;
             let segments = store.disks().into_iter().flat_map(|disk| store.segments(disk.disk).into_values());
             let segment = segments.map(|segment| segment.file_bytes).fold(SHARED_SEGMENT, u64::max);
-            self.bounds.insert(host, Bound { limit, bytes, segment });
+            self.bounds.insert(host, Bound { is_hidden, limit, bytes, segment });
         }
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = HostId> {
         self.bounds.keys().copied()
+    }
+
+    pub(super) fn has_quota(&self, host: HostId) -> bool {
+        self.bounds.get(&host).is_some_and(|bound| bound.is_hidden)
+    }
+
+    /// Lets the engine write again once its database fits, and then restarts a node whose engine has failed, as the daemon does.
+    fn reopen_engine(&self, host: HostId) {
+        let size = self.databases.lock().get(&host).copied().unwrap_or(0);
+        if self.world.disk(host, 0).set_other_bytes(size) {
+            self.world.metadata(host).set_full(false);
+            if self
+                .world
+                .node(host)
+                .is_some_and(|node| node.rows.engine.is_poisoned() && node.can_reopen_engine())
+            {
+                self.restart(host, 0);
+            }
+        }
     }
 
     pub(super) fn restart(&self, host: HostId, seed: u64) {
@@ -126,10 +164,13 @@ impl Nodes {
     /// Applies the limits every second, as the daemon does, until a node exceeds its bound by more than the stated margin.
     pub(super) async fn watch(&self) -> anyhow::Error {
         loop {
-            for (&host, &Bound { limit, bytes, segment }) in &self.bounds {
+            for (&host, &Bound { is_hidden, limit, bytes, segment }) in &self.bounds {
                 self.set_limit(host, limit);
+                if is_hidden {
+                    self.reopen_engine(host);
+                }
                 let used = self.used(host);
-                if used > bytes + RECORD_MARGIN + segment {
+                if used > bytes + self.margin(host, RECORD_MARGIN) + segment {
                     return anyhow::anyhow!(
                         "{} is overfilled: it uses {used} of {bytes} bytes",
                         self.world.name(host)
@@ -140,7 +181,13 @@ impl Nodes {
         }
     }
 
-    /// Blocks have no margin, apart from those that were `in_flight` when the node became full.
+    /// A disk's margin applies to each disk, and a host's to all together.
+    fn margin(&self, host: HostId, bytes: u64) -> u64 {
+        let has_limit = self.bounds.get(&host).is_some_and(|bound| bound.limit.is_some());
+        if has_limit { bytes } else { bytes * self.world.disks(host).len() as u64 }
+    }
+
+    /// Blocks never exceed a host's limit, and use only the small objects' part of a reserve, apart from those that were `in_flight` when the node became full.
     pub(super) fn check_blocks(&self, in_flight: u64) -> anyhow::Result<()> {
         for (&host, bound) in &self.bounds {
             let blocks: u64 = self
@@ -149,8 +196,9 @@ impl Nodes {
                 .iter()
                 .map(|disk| disk.used().saturating_sub(mirror_bytes(disk)))
                 .sum();
+            let allowance = if bound.limit.is_some() { 0 } else { self.margin(host, SMALL_OBJECTS) };
             anyhow::ensure!(
-                blocks <= bound.bytes + in_flight,
+                blocks <= bound.bytes + allowance + in_flight,
                 "{} is overfilled: its blocks take {blocks} of {} bytes",
                 self.world.name(host),
                 bound.bytes
@@ -162,6 +210,8 @@ impl Nodes {
     pub(super) fn enlarge(&self) {
         for host in self.hosts() {
             self.world.restore_space(host);
+            self.world.disks(host).iter().for_each(|disk| disk.set_quota(None));
+            self.reopen_engine(host);
             self.set_limit(host, None);
         }
     }

@@ -118,8 +118,8 @@ impl World {
             .unwrap_or_default()
             .with_if(PlantedBug::FlipFragmentBits, flips_bits);
         let mut space = self.state.lock().storage[host].metadata_space.clone();
-        let mut blocks =
-            BlockConfig { data_fsync: fsync, space_limit: Arc::default(), ..self.knobs.blocks.clone() };
+        let space_limit = self.state.lock().storage[host].space_limit.clone();
+        let mut blocks = BlockConfig { data_fsync: fsync, space_limit, ..self.knobs.blocks.clone() };
         if self.state.lock().storage[host].shares_disk {
             (space, blocks.disk_reserve, blocks.segment_size) =
                 (self.disk(host, 0), SHARED_RESERVE, SHARED_SEGMENT);

@@ -23,6 +23,7 @@ impl Storage {
             disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
             disks_created: knobs.disks,
             shares_disk: false,
+            space_limit: Arc::default(),
             restart: false,
             is_corrupted: false,
             losses: Losses::default(),

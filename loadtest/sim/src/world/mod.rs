@@ -111,6 +111,8 @@ struct Storage {
     disks: Vec<disk::MemoryDisk>,
     /// Whether the metadata takes its space from the first data disk instead.
     shares_disk: bool,
+    /// The host's limit, which outlasts a restart.
+    space_limit: Arc<hayloft_storage::blocks::SpaceLimit>,
     /// The number of disks created so far, which gives each a unique path.
     disks_created: usize,
     /// Whether the node needs a restart to recover from a fault.

@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 const PAGE: usize = 4096;
+/// The default disk size, which is effectively unlimited.
+pub(super) const UNBOUNDED: u64 = 1 << 40;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Node {
@@ -29,6 +31,8 @@ pub(super) enum Change {
 pub(super) struct Inode {
     pub(super) durable: Vec<u8>,
     pub(super) current: Vec<u8>,
+    /// Space that was reserved without writing it.
+    pub(super) allocated: u64,
     /// Changes since the last sync, oldest first.
     pub(super) pending: Vec<Change>,
     /// The number of leading `pending` changes that a failed sync has lost. No later sync makes them durable.
@@ -57,6 +61,10 @@ pub(super) struct State {
     pub(super) crashed: bool,
     pub(super) unplugged: bool,
     pub(super) capacity: u64,
+    /// A limit that [`State::available`] does not show.
+    pub(super) quota: Option<u64>,
+    /// The sizes of the files in the snapshot. They count against the capacity, but not the quota, after their removal.
+    pub(super) snapshot: BTreeMap<u64, u64>,
     /// Space that files outside this directory take.
     pub(super) other_bytes: u64,
     /// See `Disk::file_system`.
@@ -157,11 +165,29 @@ impl State {
 
     pub(super) fn used(&self) -> u64 {
         let files = self.current.values().filter_map(|node| self.inodes.get(&node.inode()?));
-        files.map(|inode| inode.current.len() as u64).sum()
+        files.map(Inode::size).sum()
     }
 
     pub(super) fn available(&self) -> u64 {
-        self.capacity.saturating_sub(self.used() + self.other_bytes)
+        let linked: u64 = self.sizes().filter_map(|(id, _)| self.snapshot.get(&id)).sum();
+        let kept = self.snapshot.values().sum::<u64>() - linked;
+        self.capacity.saturating_sub(self.used() + self.other_bytes + kept)
+    }
+
+    /// The size of each file that has a directory entry.
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (u64, u64)> {
+        let ids = self.current.values().filter_map(|node| node.inode());
+        ids.filter_map(|id| Some((id, self.inodes.get(&id)?.size())))
+    }
+
+    /// How much can really be written, and the error of a longer write.
+    pub(super) fn writable(&self) -> (u64, io::Error) {
+        // Computing usage is slow, so a disk with the default capacity is treated as never full.
+        let free = if self.capacity < UNBOUNDED { self.available() } else { UNBOUNDED };
+        match self.quota.map(|quota| quota.saturating_sub(self.used() + self.other_bytes)) {
+            Some(left) if left < free => (left, ErrorKind::QuotaExceeded.into()),
+            _ => (free, ErrorKind::StorageFull.into()),
+        }
     }
 
     pub(super) fn file(&mut self, path: &str) -> Option<&mut Inode> {
@@ -207,6 +233,10 @@ impl State {
 }
 
 impl Inode {
+    pub(super) fn size(&self) -> u64 {
+        self.allocated.max(self.current.len() as u64)
+    }
+
     pub(super) fn write(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
         let end = offset + new.len();
         if bytes.len() < end {

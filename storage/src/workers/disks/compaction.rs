@@ -9,6 +9,9 @@
 //!
 //! A reader that looked up the old location either has the file open already, or finds it missing and repeats the lookup
 //! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
+//!
+//! Segments are chosen by the dead bytes that still take space. If removing one does not free its space, as beside a snapshot, its disk
+//! *stalls*: nothing more is copied there until space comes back.
 
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, copy_at};
@@ -19,6 +22,7 @@ use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,9 +47,25 @@ const MIN_DEAD_BYTES: u64 = 1 << 20;
 const HEADER_BYTES: u64 = 64;
 /// The timeout for a disk to report its open segment.
 const DISK_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A stalled disk gets another attempt after this time, and after four times as long each further time.
+const FIRST_STALL: Duration = Duration::from_hours(1);
+const MAX_STALL: Duration = Duration::from_hours(30 * 24);
+/// ZFS frees a removed file's space within seconds.
+const SETTLING_TIME: Duration = Duration::from_secs(6);
+const STALLED: &str =
+    "compaction has stopped because it freed no space; if the file system has snapshots, delete them";
+
+#[derive(Clone, Copy)]
+struct Stall {
+    /// Space has come back once [`crate::blocks::BlockStore::other_usage`] is below this.
+    level: u64,
+    since: Duration,
+    length: Duration,
+}
 
 #[derive(Default)]
 pub struct Compaction {
+    stalls: Mutex<BTreeMap<DiskId, Stall>>,
     /// Segments that could not be compacted, and until when they are skipped.
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
     /// The segment in progress. Each step copies one batch; a restart starts it over.
@@ -67,6 +87,14 @@ struct SegmentProgress {
     blocks: Vec<(Hash, Location)>,
     /// Whether any record before `offset` was unreadable.
     damaged: bool,
+    copied_bytes: u64,
+}
+
+enum Batch {
+    Unfinished(SegmentProgress),
+    Freed,
+    /// The segment is removed, but most of its space is still in use. The value is for [`Stall::level`].
+    Fruitless(u64),
 }
 
 /// The segments of a disk that compaction may choose from.
@@ -74,6 +102,7 @@ struct Candidates {
     disk: DiskUse,
     appending: Option<u32>,
     segments: BTreeMap<u32, SegmentUsage>,
+    is_stalled: bool,
 }
 
 impl Worker<Background> for Compaction {
@@ -100,15 +129,29 @@ impl Worker<Background> for Compaction {
         let mut round = background.block_work.round(node, NAME).await?;
         if round.began_ms.is_none() && round.is_due(now_ms) {
             round = background.block_work.begin_round(node, NAME, now_ms, |_| {}).await?;
+            self.stalls.lock().clear();
         }
         let is_requested = round.began_ms.is_some();
         let Some(progress) = self.choose(background, is_requested).await else {
+            let newest_stall = self.stalls.lock().values().map(|stall| stall.since).max();
+            if newest_stall.is_some_and(|since| node.env.now() < since + SETTLING_TIME) {
+                return Ok(Next::After(SETTLING_TIME));
+            }
+            report.notes(Vec::from_iter(newest_stall.map(|_| STALLED.to_owned())));
             if is_requested {
                 let finish = |round: &mut Round| round.finish(now_ms);
                 background.block_work.advance_round(node, NAME, round.number, finish).await?;
+                let is_left_out =
+                    |disk: &DiskUse| disk.is_low_on_space && self.stalls.lock().contains_key(&disk.disk);
+                if node.blocks.store.disks().iter().any(is_left_out) {
+                    return Err(WorkerError::Other(STALLED.into()));
+                }
             }
             return Ok(Next::After(IDLE_INTERVAL));
         };
+        if node.blocks.store.measure_holes(progress.disk, progress.segment).await? {
+            return Ok(Next::Again);
+        }
         self.advance(background, progress, report).await
     }
 }
@@ -121,15 +164,38 @@ impl Compaction {
         report: &Report,
     ) -> Result<Next, WorkerError> {
         let segment = (progress.disk, progress.segment);
-        let remaining = compact_batch(background, progress, report).await.inspect_err(|_| {
+        let batch = compact_batch(background, progress, report).await.inspect_err(|_| {
             // Skip this segment, so that it does not block the others.
             self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
         })?;
-        *self.in_progress.lock() = remaining;
+        match batch {
+            Batch::Unfinished(progress) => *self.in_progress.lock() = Some(progress),
+            Batch::Fruitless(level)
+                if !background.node.control.planted.has(PlantedBug::CompactionUnchecked) =>
+            {
+                let mut stalls = self.stalls.lock();
+                let length =
+                    stalls.get(&segment.0).map_or(FIRST_STALL, |last| MAX_STALL.min(last.length * 4));
+                stalls.insert(segment.0, Stall { level, since: background.node.env.now(), length });
+            }
+            Batch::Freed | Batch::Fruitless(_) => {}
+        }
         Ok(Next::Again)
     }
 
-    /// The eligible segment with the highest percentage of dead bytes.
+    /// Ends a disk's stall if its space has come back. Returns whether copying there must still wait.
+    async fn is_stalled(&self, node: &Node, disk: DiskId) -> bool {
+        let Some(stall) = self.stalls.lock().get(&disk).copied() else { return false };
+        let usage =
+            tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.other_usage(disk, false)).await;
+        let is_over = matches!(usage, Ok(Ok(usage)) if usage < stall.level);
+        if is_over || node.env.now() >= stall.since + stall.length * 2 {
+            self.stalls.lock().remove(&disk);
+        }
+        !is_over && node.env.now() < stall.since + stall.length
+    }
+
+    /// The eligible segment that frees the most for each byte that is copied.
     async fn choose(&self, background: &Arc<Background>, is_requested: bool) -> Option<SegmentProgress> {
         let node = &background.node;
         let now = node.env.now();
@@ -139,7 +205,15 @@ impl Compaction {
             let appending =
                 tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.active_segment(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
-            disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
+            // An operator may compact in order to erase deleted data, which is worth some space.
+            let is_stalled =
+                self.is_stalled(node, disk.disk).await && (!is_requested || disk.is_low_on_space);
+            disks.push(Candidates {
+                disk,
+                appending,
+                segments: node.blocks.store.segments(disk.disk),
+                is_stalled,
+            });
         }
         self.best(background, &disks, is_requested)?;
         // A new record looks dead until its index entry is committed. Wait for the puts in flight, then compare the file sizes from before the wait
@@ -164,7 +238,7 @@ impl Compaction {
         let min_percent =
             if is_requested { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
         let mut best: Option<(u64, DiskId, u32)> = None;
-        for Candidates { disk, appending, segments } in disks {
+        for Candidates { disk, appending, segments, is_stalled } in disks {
             let store = &background.node.blocks.store;
             let min_percent = if store.reclaimable_bytes(disk.disk) > store.allowance(disk.disk) {
                 min_percent.min(FULL_PERCENT)
@@ -173,11 +247,14 @@ impl Compaction {
             } else {
                 min_percent
             };
-            let allowance = store.compaction_allowance(disk.disk);
+            let allowance = if *is_stalled { 0 } else { store.compaction_allowance(disk.disk) };
+            // If holes have freed nothing, btrfs may keep their extents for the blocks beside them. Only a compaction can tell.
+            let counts_holes = is_requested || matches!(store.unreturned_bytes(disk.disk), (1.., true));
             for (&segment, usage) in segments.iter().filter(|(_, usage)| usage.live_bytes <= allowance) {
-                let dead = usage.dead_bytes();
-                let dead_percent = dead * 100 / usage.file_bytes.max(1);
                 let all_dead = usage.live_blocks == 0;
+                let dead =
+                    if counts_holes || all_dead { usage.dead_bytes() } else { usage.reclaimable_bytes() };
+                let dead_percent = dead * 100 / (dead + usage.live_bytes).max(1);
                 let open = *appending == Some(segment);
                 let is_worthwhile = match (open, is_requested) {
                     (true, false) => dead >= MIN_DEAD_BYTES || (all_dead && dead > HEADER_BYTES),
@@ -192,18 +269,25 @@ impl Compaction {
             }
         }
         let (_, disk, segment) = best?;
-        Some(SegmentProgress { disk, segment, offset: 0, blocks: Vec::new(), damaged: false })
+        Some(SegmentProgress {
+            disk,
+            segment,
+            offset: 0,
+            blocks: Vec::new(),
+            damaged: false,
+            copied_bytes: 0,
+        })
     }
 }
 
-/// Copies the next batch of a segment, and removes the segment after the last. Returns the remaining work.
+/// Copies the next batch of a segment, and removes the segment after the last.
 async fn compact_batch(
     background: &Arc<Background>,
     progress: SegmentProgress,
     report: &Report,
-) -> Result<Option<SegmentProgress>, WorkerError> {
+) -> Result<Batch, WorkerError> {
     let node = &background.node;
-    let SegmentProgress { disk, segment, offset, mut blocks, damaged } = progress;
+    let SegmentProgress { disk, segment, offset, mut blocks, damaged, copied_bytes } = progress;
     if offset == 0 {
         close_segment(node, disk, segment).await?;
     }
@@ -212,9 +296,18 @@ async fn compact_batch(
     let batch = read_blocking(node, move |node| Ok(ScanBatch::read(node, records, bytes)?)).await?;
     let damaged = damaged || batch.damaged;
     blocks.extend(&batch.live);
-    report.count(0, copy(background, batch.live).await?);
+    let copied = copy(background, batch.live).await?;
+    report.count(0, copied);
+    let copied_bytes = copied_bytes + copied;
     if let Some(offset) = batch.next {
-        return Ok(Some(SegmentProgress { disk, segment, offset, blocks, damaged }));
+        return Ok(Batch::Unfinished(SegmentProgress {
+            disk,
+            segment,
+            offset,
+            blocks,
+            damaged,
+            copied_bytes,
+        }));
     }
     if offset > 0 {
         // Close the segment again, because a disk that was reopened between two steps resumes appending to its last segment.
@@ -235,10 +328,29 @@ async fn compact_batch(
     }
     // The new index entries must be durable before the file is deleted, and so must the rows in its redo records.
     read_blocking(node, |node| Ok(node.rows.engine.sync()?)).await?;
-    node.blocks.store.remove_segment(disk, segment).await?;
+    let removed = remove_segment(node, disk, segment, copied_bytes).await?;
     report.count(1, 0);
     tracing::debug!(%disk, segment, "compacted a segment");
-    Ok(None)
+    Ok(removed)
+}
+
+/// Removes a segment, and measures what that frees. Space that stays in use adds to the usage outside the block files.
+async fn remove_segment(
+    node: &Node,
+    disk: DiskId,
+    segment: u32,
+    copied_bytes: u64,
+) -> Result<Batch, WorkerError> {
+    let store = &node.blocks.store;
+    let usage = store.segments(disk).get(&segment).copied().unwrap_or_default();
+    let allocated = usage.file_bytes.saturating_sub(usage.hole_bytes);
+    // The margin of a half keeps other writers' bytes from looking like a snapshot.
+    let level = store.other_usage(disk, false).await? + allocated / 2;
+    store.remove_segment(disk, segment).await?;
+    let is_fruitless = copied_bytes > 0
+        && store.other_usage(disk, false).await? > level
+        && store.other_usage(disk, true).await? > level;
+    Ok(if is_fruitless { Batch::Fruitless(level) } else { Batch::Freed })
 }
 
 /// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
