@@ -81,6 +81,7 @@ capabilities! {
     Signatures since Release(0, 4), AllMembers, "signed layouts (`hayloft require-signatures`)";
     SecretReplacement since Release(0, 5), StorageNodes, "a new secret for an existing access key";
     PointReads since Release(0, 5), StorageNodes, "reading recovery points through a gateway";
+    AbandonedChanges since Release(0, 6), AllMembers, "cancelling a layout change (`hayloft layout cancel`)";
 }
 
 /// One use of a capability.

@@ -1,6 +1,6 @@
 //! Tests read-after-write consistency across layout changes, with random walks over an asynchronous cluster model. Nodes adopt epochs late or skip
-//! some, go down, or lose their data; `may_advance` sees stale progress reports; replica sets grow and shrink; rows are garbage collected once all
-//! replicas hold them.
+//! some, go down, or lose their data; `may_advance` sees stale progress reports; replica sets grow and shrink; changes are abandoned; rows are garbage
+//! collected once all replicas hold them.
 //!
 //! Checked: no quorum read misses a write that was acknowledged before it began, and none finds a row that was
 //! collected before it began. Each of several broken rules is caught.
@@ -38,6 +38,8 @@ enum Broken {
     LostServed,
     /// Nodes accept requests of any epoch.
     NoEpochCheck,
+    /// A change that replaces an abandoned one ends without completing the sets again.
+    NoSyncAfterAbandoning,
 }
 
 #[derive(Clone, Default)]
@@ -76,6 +78,7 @@ struct Counts {
     collected: usize,
     refilled: usize,
     queued: usize,
+    abandoned: usize,
 }
 
 #[derive(Default)]
@@ -190,6 +193,7 @@ impl World {
             }
             95..98 => self.collect(),
             98 if self.rng.one_in(4) => self.wipe(),
+            99 if self.rng.one_in(3) => self.abandon(),
             _ => {}
         }
         Ok(())
@@ -370,6 +374,7 @@ impl World {
         let down: BTreeSet<NodeId> = (0..NODES).filter(|i| self.nodes[*i].down).map(node).collect();
         let allowed = match self.broken {
             Broken::NoWaiting => active.is_changing(),
+            Broken::NoSyncAfterAbandoning if active.follows_abandoned_change() => true,
             Broken::DownDoNotCount => {
                 let mut all = self.acks.clone();
                 for node in &down {
@@ -405,6 +410,13 @@ impl World {
             let layout = self.random_layout();
             active.apply(layout)
         };
+        self.epochs.extend(next.ok().map(Rc::new));
+    }
+
+    /// An operator cancels the change, or a queued layout supersedes it.
+    fn abandon(&mut self) {
+        let next = if self.rng.one_in(2) { self.newest().cancel(1) } else { self.newest().supersede() };
+        self.counts.abandoned += usize::from(next.is_ok());
         self.epochs.extend(next.ok().map(Rc::new));
     }
 
@@ -476,15 +488,16 @@ fn walk(broken: Broken, seeds: std::ops::Range<u64>, steps: usize) -> Result<Cou
 
 #[test]
 fn no_read_misses_a_write_or_finds_a_collected_row_through_any_changes() {
-    let counts = walk(Broken::Nothing, 0..200, 1500).unwrap();
-    let Counts { acked, read, changes, advanced_while_down, collected, refilled, queued } = counts;
+    let counts = walk(Broken::Nothing, 0..300, 1500).unwrap();
+    let Counts { acked, read, changes, advanced_while_down, collected, refilled, queued, abandoned } = counts;
     let enough = acked > 1500
         && read > 2000
         && changes > 200
         && advanced_while_down > 100
         && collected > 500
         && refilled > 100
-        && queued > 300;
+        && queued > 300
+        && abandoned > 200;
     assert!(enough, "insufficient coverage: {counts:?}");
 }
 
@@ -497,6 +510,7 @@ fn each_rule_is_needed() {
         Broken::LeftoversServed,
         Broken::LostServed,
         Broken::NoEpochCheck,
+        Broken::NoSyncAfterAbandoning,
     ] {
         assert!(walk(broken, 0..2000, 1500).is_err(), "undetected bug: {broken:?}");
     }

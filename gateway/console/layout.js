@@ -1,6 +1,6 @@
 // The page "Layout": each node's zone and capacity. A change is staged and previewed before it is applied.
 
-import { act, read } from "./api.js";
+import { act, mayCall, read } from "./api.js";
 import { h, replace, update } from "./dom.js";
 import { count, readSize, size } from "./format.js";
 import { namesOf } from "./nodes.js";
@@ -231,14 +231,29 @@ function confirmApply(version, warnings) {
   const text = h("div", { class: "stack" }, warningList(warnings), effect);
   const kind = warnings.length ? "danger" : "main";
   ask({ title: `Apply layout version ${version}?`, text, action: "Apply", kind }, async () => {
-    await act("ApplyClusterLayout", { version });
+    const { layout } = await act("ApplyClusterLayout", { version });
     say(`Layout version ${version} applied.`);
+    for (const warning of layout.warnings ?? []) if (!warnings.includes(warning)) say(warning, "bad");
+    location.hash = "#/cluster";
+  });
+}
+
+/** @param {Api.ClusterLayoutHistory} history */
+function confirmCancel({ currentVersion: version, queued = [] }) {
+  const text = [
+    "The cluster keeps its former layout, and no data is lost. The copies made so far are deleted.",
+    queued.length > 0 && ` This also discards ${count(queued.length, "queued change")}.`,
+  ];
+  const title = `Cancel the move to layout version ${version}?`;
+  ask({ title, text, action: "Cancel the move", kind: "danger", dismiss: "Keep moving" }, async () => {
+    await act("CancelClusterLayoutChange", { version });
+    say(`The move to layout version ${version} is cancelled.`);
     location.hash = "#/cluster";
   });
 }
 
 /** @type {import("./app.js").Page} */
-export async function showLayout(place, _session, _path, query) {
+export async function showLayout(place, session, _path, query) {
   const [{ nodes }, layout, history] = await Promise.all([
     read("GetClusterStatus"),
     read("GetClusterLayout"),
@@ -322,7 +337,12 @@ export async function showLayout(place, _session, _path, query) {
   // A preview no longer describes a form that was edited after it.
   editor.addEventListener("input", () => replace(result));
 
-  const progress = h("div", {}, layoutProgress(history));
+  /** @param {Api.ClusterLayoutHistory} shown */
+  const progressCard = (shown) => {
+    const mayCancel = shown.phase === "introduced" && mayCall(session, "CancelClusterLayoutChange");
+    return layoutProgress(shown, mayCancel && button("Cancel the move", () => confirmCancel(shown), "small"));
+  };
+  const progress = h("div", {}, progressCard(history));
   const isStaged = layout.stagedRoleChanges.length > 0 || Boolean(layout.stagedParameters);
   const zones = [...new Set(layout.roles.map((role) => role.zone))];
   replace(
@@ -352,5 +372,5 @@ export async function showLayout(place, _session, _path, query) {
     ),
     result,
   );
-  return poll(5000, async () => update(progress, layoutProgress(await read("GetClusterLayoutHistory"))));
+  return poll(5000, async () => update(progress, progressCard(await read("GetClusterLayoutHistory"))));
 }

@@ -18,8 +18,9 @@ function bar(name, done, detail) {
 /**
  * A card about the layout change under way, if there is one.
  * @param {Api.ClusterLayoutHistory} history
+ * @param {import("./dom.js").Child} [action] a control to show in its head
  */
-export function layoutProgress({ phase = "stable", nodes = [], queued = [], currentVersion }) {
+export function layoutProgress({ phase = "stable", nodes = [], queued = [], currentVersion }, action) {
   if (phase === "stable") return null;
   const name = namesOf(nodes);
   const bars = nodes
@@ -37,12 +38,12 @@ export function layoutProgress({ phase = "stable", nodes = [], queued = [], curr
     isBlocked && " The change is waiting for a node that is down.",
     queued.length > 0 && ` ${count(queued.length, "more change")} queued.`,
   ];
-  const actions = isBlocked
+  const link = isBlocked
     ? manualLink("layout#skip-a-dead-node", "Skip a dead node")
     : manualLink("layout#how-a-change-proceeds", "How a change proceeds");
   return card(
     `Moving data to layout version ${currentVersion}`,
-    { text, actions },
+    { text, actions: [link, action] },
     bars.length > 0 && h("ul", { class: "plain bars" }, bars),
   );
 }

@@ -3,8 +3,8 @@
 use crate::layout_support::{Node, admin, apply, call, gateway, nodes, nodes_of_releases, ok, stage};
 use hayloft_gateway_testing::waiting::until;
 use hayloft_proto::admin::Endpoint::{
-    ClusterLayoutSkipDeadNodes, GetClusterLayout, GetClusterLayoutHistory, PreviewClusterLayoutChanges,
-    RevertClusterLayout, UpdateClusterLayout,
+    CancelClusterLayoutChange, ClusterLayoutSkipDeadNodes, GetClusterLayout, GetClusterLayoutHistory,
+    PreviewClusterLayoutChanges, RevertClusterLayout, UpdateClusterLayout,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -230,4 +230,48 @@ async fn a_lost_node_of_a_coded_layout_is_replaced_but_not_by_an_old_one() {
         (StatusCode::OK, &json!(256)),
         "{response}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_is_cancelled_with_its_queue_until_reads_have_moved() {
+    let nodes = nodes_of_releases(&["0.6.0"; 4]).await;
+    let admin = admin(&gateway(&nodes).await);
+    let cancel =
+        async |version: u64| call(&admin, CancelClusterLayoutChange, json!({"version": version})).await;
+    stage(&admin, &[&nodes[0], &nodes[1]], &[], RF2()).await;
+    let (_, first) = apply(&admin, 1).await;
+    assert_eq!(cancel(1).await.1["code"], "CannotCancel");
+    for (version, node) in [(2, &nodes[2]), (3, &nodes[3])] {
+        stage(&admin, &[node], &[], json!({"replicationFactor": 3})).await;
+        assert_eq!(apply(&admin, version).await.0, StatusCode::OK);
+    }
+    assert_eq!(cancel(3).await.0, StatusCode::CONFLICT);
+    let (_, response) = cancel(2).await;
+    assert!(lines(&response).contains("The queued version 3 is discarded."), "{response}");
+    let layout = ok(&admin, GetClusterLayout, json!({})).await;
+    assert_eq!((&layout["version"], &layout["roles"]), (&json!(4), &first["layout"]["roles"]));
+    assert_eq!(layout["parameters"], first["layout"]["parameters"]);
+    assert!(cancel(4).await.1["message"].as_str().unwrap().contains("already returns"));
+    nodes[0].advance().await;
+    assert!(cancel(4).await.1["message"].as_str().unwrap().contains("reads use the new layout"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_needs_release_0_6_and_a_majority_of_the_former_nodes() {
+    for (release, is_down, reason) in
+        [("0.5.0", false, "runs 0.5.0 on home1"), ("0.6.0", true, "too few of the remaining")]
+    {
+        let nodes = nodes_of_releases(&["0.6.0", release, "0.6.0"]).await;
+        let admin = admin(&gateway(&nodes).await);
+        stage(&admin, &[&nodes[0], &nodes[1]], &[], RF2()).await;
+        assert_eq!(apply(&admin, 1).await.0, StatusCode::OK);
+        stage(&admin, &[&nodes[2]], &[&nodes[1]], json!({})).await;
+        assert_eq!(apply(&admin, 2).await.0, StatusCode::OK);
+        if is_down {
+            nodes[1].kill().await;
+        }
+        let (_, response) = call(&admin, CancelClusterLayoutChange, json!({"version": 2})).await;
+        assert!(response["message"].as_str().unwrap().contains(reason), "{response}");
+        assert_eq!(ok(&admin, GetClusterLayout, json!({})).await["version"], 2);
+    }
 }

@@ -231,7 +231,13 @@ def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
 
     cluster.kill(node)
     wait_for(lambda: not all(shown["isUp"] for shown in api("GetClusterStatus")["nodes"]))
-    version = api("UpdateClusterLayout", {"roles": [{"id": node["node_id"], "remove": True}]})["version"] + 1
+    removal = {"roles": [{"id": node["node_id"], "remove": True}]}
+    version = api("UpdateClusterLayout", removal)["version"] + 1
+    api("ApplyClusterLayout", {"version": version})
+    api("CancelClusterLayoutChange", {"version": version})
+    wait_for(lambda: api.attempt("ClusterLayoutSkipDeadNodes", {"version": version + 1})[0] == 200)
+    wait_for(lambda: api("GetClusterLayoutHistory")["phase"] == "stable")
+    version = api("UpdateClusterLayout", removal)["version"] + 1
     assert "statistics" in api("PreviewClusterLayoutChanges")
     api("ApplyClusterLayout", {"version": version})
     look()

@@ -7,7 +7,9 @@
 //! acknowledged in the same or an adjacent epoch. A node refuses requests whose epoch is below its own.
 //!
 //! Layouts applied during a change are queued, each building on the previous one. Queueing a layout and skipping nodes also start new epochs, so all
-//! members see these events in the same order.
+//! members see these events in the same order. So does abandoning a change (`abandon.rs`).
+
+mod abandon;
 
 use super::assignment::Layout;
 use super::error::{InvalidLayout, LookupError};
@@ -193,9 +195,13 @@ impl ActiveLayout {
         self.live().any(|layout| layout.has_shares(partition))
     }
 
-    /// Whether the change in progress alters the nodes or shares of `partition`.
+    /// Whether the change in progress alters the nodes or shares of `partition`, or replaces an abandoned change that altered its nodes. A
+    /// member that missed both changes cannot tell that it stayed in the set, so the others must complete the partition without it.
     pub fn is_changed(&self, partition: Partition) -> bool {
-        self.old.as_ref().is_some_and(|old| !old.same_placement(&self.current, partition))
+        self.old.as_ref().is_some_and(|old| {
+            !old.same_placement(&self.current, partition)
+                || self.follows_abandoned_change() && self.set_since(partition) > old.version
+        })
     }
 
     /// The partitions that the change under way affects, ascending; none when stable.
@@ -326,6 +332,7 @@ impl ActiveLayout {
                     && self.set_since == before.compute_set_since(&self.current)
             }
             (Phase::Stable, Phase::Introduced) => self.is_valid_introduction(before),
+            (Phase::Introduced, Phase::Introduced) if !same => self.is_valid_abandonment(before),
             (Phase::Introduced, Phase::Synced) => {
                 same && self.old == before.old
                     && self.queued == before.queued
@@ -357,6 +364,7 @@ impl ActiveLayout {
             None => self.queued.is_empty(),
         };
         is_next_in_queue
+            && !self.follows_abandoned_change()
             && self.old.as_ref() == Some(&before.current)
             && self.skipped.is_empty()
             && self.set_since == before.compute_set_since(&self.current)
@@ -437,8 +445,8 @@ impl ActiveLayout {
             (None, _) => fail("a layout change lacks its previous layout"),
             (Some(old), _) if old.is_empty() => fail("version 0 holds no data to move"),
             (Some(old), _) if old.bits != self.current.bits => fail("the number of partitions changes"),
-            (Some(old), _) if old.version.checked_add(1) != Some(self.current.version) => {
-                fail("the old layout is not the version before the current one")
+            (Some(old), _) if old.version >= self.current.version => {
+                fail("the old layout is not a version before the current one")
             }
             _ => Ok(()),
         }

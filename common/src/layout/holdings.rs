@@ -124,7 +124,7 @@ impl Holdings {
                 (None, false) => None,
                 (None, true) if may_lack_writes => Lost,
                 (None, true) => Member,
-                (Member, true) if !may_have_left(before, after, me, partition) => Member,
+                (Member, true) => state_of_member(before, after, me, partition),
                 (Member | Leftover, _) | (Lost, false) => Leftover,
                 (Lost, true) => Lost,
             };
@@ -194,15 +194,15 @@ impl Holdings {
         Ok(())
     }
 
-    /// The partitions that this node must pull to sync the current version. A node that had fully synced the previous version pulls only
-    /// the partitions whose placement changed. Any other node pulls all of its partitions.
+    /// The partitions that this node must pull to sync the current version. A node that had fully synced the old version pulls only
+    /// the partitions that the change affects. Any other node pulls all of its partitions.
     pub fn to_sync(&self, me: NodeId, active: &ActiveLayout) -> Vec<Partition> {
         let version = active.current.version;
         if self.synced >= version {
             return Vec::new();
         }
         let held = active.current.partitions_of(me);
-        if active.old.is_none() || self.synced.checked_add(1) != Some(version) {
+        if active.old.as_ref().is_none_or(|old| self.synced < old.version) {
             return held;
         }
         held.into_iter().filter(|p| active.is_changed(*p)).collect()
@@ -219,16 +219,26 @@ fn reads_rely_on(active: &ActiveLayout, node: NodeId, partition: Partition) -> b
         || (active.phase != Phase::Introduced && active.current.holds(node, partition))
 }
 
-/// Whether `me` may have been outside all sets of the partition at some time after `before` and up to `after`.
-fn may_have_left(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partition: Partition) -> bool {
-    // Each version passes through a stable phase, in which it is the only live layout. Find the versions that have reached it.
-    let first = before.current.version;
-    let last = match after.phase {
-        Phase::Stable => after.current.version,
-        _ => after.current.version.saturating_sub(1),
-    };
+/// The state of a member that holds the partition in `before` and in `after`, but may have been outside all its sets in between.
+fn state_of_member(
+    before: &ActiveLayout,
+    after: &ActiveLayout,
+    me: NodeId,
+    partition: Partition,
+) -> PartitionState {
+    use PartitionState::{Leftover, Lost, Member};
+    // The newest version that has passed through a stable phase, in which it was the only live layout.
+    let settled = after.old.as_ref().unwrap_or(&after.current);
+    let (first, last) = (before.current.version, settled.version);
+    let has_set_changed = after.set_since(partition) > first;
     if first > last {
-        return false;
+        // No change has finished, but one may have been abandoned for a layout without this node, and that one too.
+        let is_next_epoch = before.epoch.checked_add(1) == Some(after.epoch);
+        return if is_next_epoch || settled.holds(me, partition) || !has_set_changed {
+            Member
+        } else {
+            Leftover
+        };
     }
     let known = [Some(&before.current), after.old.as_ref(), Some(&after.current)].into_iter().flatten();
     let (mut seen, mut was_absent) = (std::collections::BTreeSet::new(), false);
@@ -237,7 +247,16 @@ fn may_have_left(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partit
         was_absent |= !layout.holds(me, partition);
     }
     let all_seen = seen.len() as u64 == last - first + 1;
-    was_absent || (!all_seen && after.set_since(partition) > first)
+    if was_absent {
+        Leftover
+    } else if all_seen || !has_set_changed {
+        Member
+    } else if after.phase == Phase::Introduced && after.set_since(partition) > last {
+        // The unfinished change hides whether the set that serves reads was ever completed without this node.
+        Lost
+    } else {
+        Leftover
+    }
 }
 
 #[cfg(test)]
@@ -333,6 +352,33 @@ mod tests {
         assert_eq!(leaves[10].set_since(P), 3);
         // The replica set has not changed since version 3, and the node has seen that version.
         assert_eq!(holdings_after(&leaves, &[5, 10]).1, Member);
+    }
+
+    #[test]
+    fn rows_that_reads_may_rely_on_are_not_dropped_as_leftovers() {
+        // The node misses two versions that keep it, and returns while a third moves the partition away.
+        let all = states(&[1, 1, 1, 2]);
+        assert_eq!(all[8].phase, Phase::Introduced);
+        assert_eq!(holdings_after(&all, &[1, 8]).1, Lost);
+    }
+
+    #[test]
+    fn an_abandoned_change_keeps_the_rows_of_nodes_that_never_left() {
+        // Epochs: 1 on node 1; 2 towards node 2; 3 cancelled.
+        let mut away = states(&[1, 2])[..3].to_vec();
+        away.push(away[2].cancel(7).unwrap());
+        for epochs in [vec![1, 2, 3], vec![1, 3]] {
+            let (holdings, state) = holdings_after(&away, &epochs);
+            assert_eq!((state, holdings.to_sync(node(1), &away[3])), (Member, vec![P]), "{epochs:?}");
+        }
+        // Epochs: 1 on node 2; 2 towards node 1; 3 cancelled; 4 queues node 1 again; 5 supersedes.
+        let mut back = states(&[2, 1])[..3].to_vec();
+        back.push(back[2].cancel(7).unwrap());
+        back.push(back[3].queue(layout_on_node(&back[3].current, 1)).unwrap());
+        back.push(back[4].supersede().unwrap());
+        for epochs in [vec![2, 3], vec![2, 3, 5], vec![2, 5]] {
+            assert_eq!(holdings_after(&back, &epochs).1, Leftover, "{epochs:?}");
+        }
     }
 
     #[test]

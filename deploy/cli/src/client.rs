@@ -2,6 +2,8 @@
 //!
 //! Responses are returned as the JSON that the gateway sent, so that `--json` also shows fields this program does not know.
 
+mod warnings;
+
 use crate::http::{HttpClient, HttpError, Limits, SetupError};
 use crate::instance::Instance;
 use bytes::Bytes;
@@ -20,7 +22,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+use warnings::Warnings;
 
 /// The timeout is generous because computing the layout of a large cluster takes seconds.
 const LIMITS: Limits = Limits { timeout: Duration::from_mins(1), max_response_bytes: 256 << 20 };
@@ -105,6 +109,8 @@ pub struct Client {
     pub is_storage_node: bool,
     /// The Hayloft installation on this machine that `--instance` selected.
     pub instance: Instance,
+    /// The warnings in the responses to this client and its clones.
+    pub(crate) warnings: Arc<Warnings>,
     limits: Limits,
 }
 
@@ -161,6 +167,7 @@ impl Client {
             s3_url: None,
             is_storage_node: false,
             instance: Instance::default(),
+            warnings: Arc::default(),
             limits: LIMITS,
         })
     }
@@ -216,7 +223,7 @@ impl Client {
             endpoint: endpoint.name(),
             reason: error.to_string(),
         })?;
-        self.call(endpoint, query, body.into()).await
+        self.call(endpoint, query, body.into()).await.inspect(|json| self.warnings.record(endpoint, json))
     }
 
     /// As [`Client::get`], and also parses the response.

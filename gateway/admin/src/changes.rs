@@ -341,6 +341,9 @@ impl Admin {
             E::ConfirmReview => format!("confirmed items of the review{}", details([text(&body["items"])])),
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
+            E::CancelClusterLayoutChange => {
+                format!("cancelled the change to layout version {}", body["version"])
+            }
             E::ClusterLayoutSkipDeadNodes => {
                 let risk = text_if(&body["allowMissingData"], ", accepting missing data");
                 format!("skipped dead nodes for layout version {}{risk}", body["version"])

@@ -8,6 +8,9 @@ mod acceptance;
 mod acceptance_tests;
 #[cfg(test)]
 mod advice_tests;
+mod blocked_change;
+#[cfg(test)]
+mod blocked_change_tests;
 mod capacity;
 mod choices;
 mod encryption;
@@ -44,6 +47,7 @@ mod routes;
 #[cfg(test)]
 mod share_tests;
 mod shares;
+mod shortfall;
 mod single_points;
 mod space;
 mod spool;
@@ -60,6 +64,7 @@ pub use gauges::set_gauges;
 pub use model::assess;
 pub use monitor::Monitor;
 pub(super) use {
+    blocked_change::{interrupted_replacement, relieved_by_queue},
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::{is_catching_up, is_plain_name, is_writable},
@@ -74,6 +79,7 @@ pub(super) use {
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     replacements::{has_unrelated_changes, pending_replacements},
     routes::{ANNOUNCE_PORT, bridged_routes, has_open_port},
+    shortfall::{Shortfall, partition_bytes, shortfalls},
     spool::suggest_witness,
     survey::{all_feeds, bucket_feed},
     warnings::warnings,

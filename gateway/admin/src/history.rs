@@ -98,7 +98,7 @@ fn version(layout: &Layout, status: LayoutVersionStatus) -> LayoutVersion {
 /// A node's progress through a layout change. A node that has not reached the current epoch may still use the old version.
 fn tracker(layout: &ActiveLayout, acks: &Acks, node: NodeId) -> LayoutTracker {
     let progress = acks.get(&node).copied().unwrap_or_default();
-    let (old, current) = (layout.current.version.saturating_sub(1), layout.current.version);
+    let (old, current) = (layout.old.as_ref().unwrap_or(&layout.current).version, layout.current.version);
     let at_epoch = progress.epoch >= layout.epoch;
     LayoutTracker {
         ack: if at_epoch || layout.phase == Phase::Synced { current } else { old },

@@ -1,9 +1,12 @@
-//! The layout endpoints: show, stage, preview, apply and skip dead nodes. They show the newest version, even if it is queued behind another.
+//! The layout endpoints: show, stage, preview, apply, cancel and skip dead nodes. They show the newest version, even if it is queued behind another.
 
-mod peak;
+mod abandon;
+pub(crate) mod peak;
+
+pub use abandon::BlockedChanges;
 
 use super::cluster::node_role;
-use super::health::layout_warnings;
+use super::health::{Shortfall, layout_warnings, partition_bytes, shortfalls};
 use super::{Admin, AdminResult, Call, Compliance};
 use crate::layout_changes::{Applied, ApplyError, Plan};
 use hayloft_common::config::size::human_size;
@@ -26,6 +29,8 @@ use std::time::Duration;
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 /// The timeout for counting the stored bytes, for an estimate.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most nodes that a refusal lists.
+const MAX_LISTED: usize = 5;
 
 impl Admin {
     pub(super) async fn cluster_layout(&self) -> AdminResult<ClusterLayout> {
@@ -90,12 +95,20 @@ impl Admin {
 
     pub(super) async fn preview_layout(&self) -> AdminResult<LayoutPreview> {
         let (layout, staged) = self.layout.current().await?;
-        self.refresh_usage(&layout).await;
-        let fits = |plan: Plan| self.check_usage(&layout, &plan.layout).map(|()| plan);
+        let stored = self.refresh_usage(&layout).await;
+        let fits = |plan: Plan| {
+            self.check_first_layout()?;
+            self.check_space(&layout, &plan.layout, stored).map(|()| plan)
+        };
         match self.layout.plan(&layout, &staged).await.and_then(fits) {
             Ok(plan) => Ok(LayoutPreview::Possible {
-                message: self.explain(layout.newest(), &plan.layout, &plan.explanation).await,
-                new_layout: Box::new(self.annotated(&plan.layout, &StagedChanges::default())),
+                message: self.explain(layout.newest(), &plan.layout, &plan.explanation, stored),
+                new_layout: Box::new(self.with_shortfalls(
+                    &layout,
+                    &plan.layout,
+                    &StagedChanges::default(),
+                    stored,
+                )),
                 statistics: Some(Box::new(plan.explanation.statistics)),
             }),
             Err(error) => Ok(LayoutPreview::Impossible { error: self.add_witness_names(error).to_string() }),
@@ -107,27 +120,37 @@ impl Admin {
         request: ApplyClusterLayout,
         force: bool,
     ) -> AdminResult<AppliedLayout> {
-        self.refresh_usage(&self.membership.cluster().layout()).await;
+        let initial = self.membership.cluster().layout();
+        let stored = self.refresh_usage(&initial).await;
         let began = self.membership.cluster().env().now();
         let check = |before: &ActiveLayout, next: &Layout| {
-            self.check_usage(before, next)?;
-            if force { Ok(()) } else { self.check_new_roles(before.newest(), next, began) }
+            self.check_first_layout()?;
+            if force {
+                return Ok(());
+            }
+            self.check_space(before, next, stored)?;
+            self.check_new_roles(before.newest(), next, began)
         };
         let applied = self.layout.apply_if(request.version, check).await;
         let Applied { layout, previous, explanation, active } =
             applied.map_err(|error| self.add_witness_names(self.explain_unknown_node(error)))?;
         self.gateway.workers().wake(Compliance::NAME);
+        let mut message = self.explain(&previous, &layout, &explanation, stored);
+        let mut annotated = self.with_shortfalls(&initial, &layout, &self.membership.staged(), stored);
+        let superseded = self.supersede_blocked_change().await.unwrap_or_else(|error| {
+            annotated
+                .warnings
+                .push(format!("The layout is queued behind a change that cannot finish: {error}."));
+            None
+        });
         let state = match active.phase {
+            _ if superseded.is_some() => AppliedState::Moving,
             _ if active.queued.contains(&layout) => AppliedState::Queued,
             Phase::Stable => AppliedState::InForce,
             Phase::Introduced | Phase::Synced => AppliedState::Moving,
         };
-        Ok(AppliedLayout {
-            message: self.explain(&previous, &layout, &explanation).await,
-            layout: self.annotated(&layout, &self.membership.staged()),
-            state,
-            statistics: Some(explanation.statistics),
-        })
+        message.extend(superseded);
+        Ok(AppliedLayout { message, layout: annotated, state, statistics: Some(explanation.statistics) })
     }
 
     /// Rejects a new or larger role for a node that has not answered since `began`. Applying a layout begins with a call to every node.
@@ -151,41 +174,68 @@ impl Admin {
         )))
     }
 
-    /// Refreshes the node reports for [`Self::check_usage`]. This is needed only before the first layout, or with erasure coding or a
-    /// witness.
-    async fn refresh_usage(&self, layout: &ActiveLayout) {
+    /// Refreshes the node reports for the checks of a new layout. Returns [`Self::stored_bytes`], if there is a layout.
+    async fn refresh_usage(&self, layout: &ActiveLayout) -> Option<u64> {
         if layout.is_empty() {
             self.monitor.poll_nodes().await;
-        } else if !layout.newest().shares.is_empty() {
-            self.monitor.poll_nodes_if_older(MAX_REPORT_AGE).await;
+            return None;
         }
+        futures::future::join(self.monitor.poll_nodes_if_older(MAX_REPORT_AGE), self.stored_bytes()).await.1
     }
 
-    /// Rejects a first layout that would erase existing blocks. With erasure coding or a witness, also rejects a change during which a node
-    /// would run out of space.
-    fn check_usage(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
-        let facts = self.monitor.facts();
-        if let Some(risk) = facts.first_layout_risk() {
-            return Err(ApplyError::BadRequest(risk));
+    /// Rejects a first layout that would erase existing blocks.
+    fn check_first_layout(&self) -> Result<(), ApplyError> {
+        self.monitor.facts().first_layout_risk().map_or(Ok(()), |risk| Err(ApplyError::BadRequest(risk)))
+    }
+
+    /// Rejects a layout that cannot hold the stored data. With erasure coding or a witness, also rejects a change during which a node would run
+    /// out of space.
+    fn check_space(
+        &self,
+        before: &ActiveLayout,
+        next: &Layout,
+        stored: Option<u64>,
+    ) -> Result<(), ApplyError> {
+        let (facts, version) = (self.monitor.facts(), next.version);
+        let sizes = partition_bytes(&facts, stored);
+        let (tolerated, refused): (Vec<_>, Vec<_>) =
+            shortfalls(&facts, before, next, sizes).into_iter().partition(|shortfall| shortfall.is_no_worse);
+        if let Some(first) = refused.first() {
+            let all: Vec<String> =
+                refused.iter().take(MAX_LISTED).map(|shortfall| shortfall.describe(&facts)).collect();
+            return Err(ApplyError::BadRequest(format!(
+                "the layout cannot hold the stored data, so the change might never finish: {}. {} Or add nodes, keep fewer copies, \
+                 or delete data. Then run `hayloft layout apply --version {version}`; with --force, it applies the layout as it is",
+                all.join("; "),
+                first.remedy(&facts),
+            )));
         }
-        let sizes = self.partition_bytes(before);
         let retained = |id| facts.report(id).map_or(0, NodeReport::retained_bytes);
+        let is_tolerated = |node: NodeId| tolerated.iter().any(|shortfall| shortfall.node == node);
         match peak::overflow(before.newest(), next, sizes, retained) {
-            Some(peak::Overflow { node, peak, capacity }) => {
-                Err(ApplyError::PeakTooLarge { node: self.name_of(node), peak, capacity })
+            Some(peak::Overflow { node, peak, capacity }) if !is_tolerated(node) => {
+                Err(ApplyError::PeakTooLarge { node: self.name_of(node), peak, capacity, version })
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 
-    fn partition_bytes(&self, layout: &ActiveLayout) -> peak::PartitionBytes {
-        let facts = self.monitor.facts();
-        let usage = facts.nodes.iter().filter_map(|(id, node)| {
-            let report = node.report.as_deref()?;
-            let fragment_bytes = report.shares.as_ref().map_or(0, |shares| shares.fragment_bytes);
-            Some(peak::Usage { node: *id, bytes: report.current_bytes()?, fragment_bytes })
-        });
-        peak::PartitionBytes::estimate(layout.read_layout(), usage)
+    /// As [`Self::annotated`], with a warning for each node of `next` that lacks the space for its share.
+    fn with_shortfalls(
+        &self,
+        before: &ActiveLayout,
+        next: &Layout,
+        staged: &StagedChanges,
+        stored: Option<u64>,
+    ) -> ClusterLayout {
+        let (facts, mut layout) = (self.monitor.facts(), self.annotated(next, staged));
+        let warning = |shortfall: &Shortfall| {
+            format!("{}. If it runs out of space, the change waits for it.", shortfall.describe(&facts))
+        };
+        layout
+            .warnings
+            .extend(shortfalls(&facts, before, next, partition_bytes(&facts, stored)).iter().map(warning));
+        layout
     }
 
     /// Rewords an unknown-node error for a roster member: its machine has joined, but its node has never connected.
@@ -251,25 +301,17 @@ impl Admin {
     }
 
     /// Explains the computed layout and how much data it moves.
-    async fn explain(&self, before: &Layout, next: &Layout, explanation: &Explanation) -> Vec<String> {
+    fn explain(
+        &self,
+        before: &Layout,
+        next: &Layout,
+        explanation: &Explanation,
+        stored: Option<u64>,
+    ) -> Vec<String> {
         let mut lines = explanation.lines.clone();
         if !before.is_empty() {
             let moved = explanation.statistics.total_moved_partitions.unwrap_or(0);
-            let stored = if moved > 0 || before.witness() != next.witness() {
-                self.stored_bytes().await
-            } else {
-                None
-            };
             lines.extend(describe_moves(before, next, moved, stored));
-            let sizes = self.partition_bytes(&self.membership.cluster().layout());
-            lines.extend(peak::over_capacity(next, sizes).map(|peak::Overflow { node, peak, capacity }| {
-                format!(
-                    "Warning: {} must store about {}, more than its capacity of {}. If it runs out of space, the change waits for it.",
-                    self.name_of(node),
-                    human_size(peak),
-                    human_size(capacity)
-                )
-            }));
         }
         if before.parameters.coding && !next.parameters.coding {
             let facts = self.monitor.facts();

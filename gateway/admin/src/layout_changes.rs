@@ -1,4 +1,4 @@
-//! Layout operations for operators: stage changes, compute the result, apply it, and skip dead nodes (`common/docs/design.md`, "Layout").
+//! Layout operations for operators: stage changes, compute the result, apply it, abandon it, and skip dead nodes (`common/docs/design.md`, "Layout").
 //!
 //! The computation and the valid transitions are in `common::layout`; consensus among the storage nodes is in
 //! `proto::membership::layout_consensus`. Applying a layout starts the change, or queues it behind the one in progress. The background
@@ -6,6 +6,10 @@
 //!
 //! If several callers apply the same version, at most one succeeds. If a worker concurrently advances the current change to its next phase,
 //! the operation is retried on the new state instead of failing with a conflict.
+
+mod abandon;
+
+pub use abandon::CancelRefusal;
 
 use hayloft_common::boxed;
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
@@ -67,6 +71,8 @@ pub enum ApplyError {
         "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. {loss}Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
     )]
     DataAtRisk { partitions: usize, nodes: String, loss: String },
+    #[error("the change cannot be cancelled, because {0}")]
+    CannotCancel(#[from] CancelRefusal),
     #[error(transparent)]
     Upgrade(#[from] UpgradeRequired),
     #[error(
@@ -78,11 +84,11 @@ pub enum ApplyError {
     )]
     PartitionsNeedUpgrade { partitions: usize, members: String, since: Release },
     #[error(
-        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first. Deleted data counts while recovery points retain it: see `hayloft recovery-points`",
+        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first. Deleted data counts while recovery points retain it: see `hayloft recovery-points`. `hayloft layout apply --version {version} --force` applies it anyway",
         human_size(*peak),
         human_size(*capacity)
     )]
-    PeakTooLarge { node: String, peak: u64, capacity: u64 },
+    PeakTooLarge { node: String, peak: u64, capacity: u64, version: u64 },
     #[error("the layout was not computed: {0}")]
     Interrupted(#[from] Dropped),
     #[error("{0}")]

@@ -94,6 +94,7 @@ pub struct Admin {
 pub use alerts::Alerts;
 pub use announce::Announcer;
 pub use compliance::Compliance;
+pub use layout::BlockedChanges;
 pub use machines::replace::Replacements;
 pub use state::Domains;
 
@@ -221,6 +222,7 @@ impl From<ApplyError> for AdminError {
             }
             E::DataAtRisk { .. } => (StatusCode::BAD_REQUEST, "DataAtRisk"),
             E::NoChangeInProgress | E::NoDeadNodes { .. } => (StatusCode::BAD_REQUEST, "NothingToSkip"),
+            E::CannotCancel(_) => (StatusCode::BAD_REQUEST, "CannotCancel"),
             E::NothingStaged
             | E::Layout(_)
             | E::Invalid(_)
@@ -410,6 +412,7 @@ impl Admin {
             Endpoint::PreviewClusterLayoutChanges => json(&self.preview_layout().await?),
             Endpoint::ApplyClusterLayout => json(&self.apply_layout(call.json()?, call.flag("force")).await?),
             Endpoint::RevertClusterLayout => json(&self.revert_layout().await?),
+            Endpoint::CancelClusterLayoutChange => json(&self.cancel_layout_change(call.json()?).await?),
             Endpoint::ClusterLayoutSkipDeadNodes => json(&self.skip_dead_nodes(call).await?),
             Endpoint::PlanCluster => json(&self.plan(call.json()?).await?),
             Endpoint::ListKeys => json(&self.list_keys(call).await?),

@@ -11,7 +11,7 @@ use crate::admin::console::{AdminWithConsole, Console, Setup};
 use crate::admin::health::Monitor;
 use crate::admin::layout_changes::LayoutManager;
 use crate::admin::minio::WithMinioPaths;
-use crate::admin::{Access, Admin, Alerts, Announcer, Compliance, Domains, Replacements};
+use crate::admin::{Access, Admin, Alerts, Announcer, BlockedChanges, Compliance, Domains, Replacements};
 use crate::api::auth::{AuthConfig, PublicUrl};
 use crate::api::k2v::K2vApi;
 use crate::api::offline::Offline;
@@ -383,6 +383,7 @@ async fn open_operator_ports(
     let admin = Arc::new(admin(config, core, ports, tls.clone(), monitor));
     env.spawn("health of the nodes", admin.clone().watch_nodes());
     worker::start(&core.gateway, Replacements(admin.clone()));
+    worker::start(&core.gateway, BlockedChanges(admin.clone()));
     worker::start(&core.gateway, Compliance::new(admin.clone()));
     gauges::register(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {

@@ -14,6 +14,7 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
+mod abandon;
 mod accidents;
 mod admin;
 mod api;

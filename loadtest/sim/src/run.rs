@@ -14,8 +14,8 @@ use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
 use super::world::{HostStatus, RunningGateway, World};
 use super::{
-    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points, probe,
-    row_monitor, settle, shares, space, transfers, trials, workload,
+    abandon, accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
+    probe, row_monitor, settle, shares, space, transfers, trials, workload,
 };
 use futures::future::OptionFuture;
 use hayloft_common::crypt;
@@ -222,6 +222,9 @@ async fn rounds(
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
+        if world.knobs.layout_every.is_some() {
+            world.spawn_round_task("abandoned changes", abandon::run(ctx.clone(), until));
+        }
         if options.commands {
             world.spawn_round_task("commands", commands::run(ctx.clone(), until));
         }

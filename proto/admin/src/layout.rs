@@ -1,4 +1,4 @@
-//! JSON of the layout's endpoints: get, stage, preview, apply, show progress, and skip dead nodes.
+//! JSON of the layout's endpoints: get, stage, preview, apply, show progress, cancel, and skip dead nodes.
 //!
 //! While data moves to a new layout, later layouts may be queued. GetClusterLayout shows the newest layout, even if it is queued, because
 //! the next layout is computed from it. GetClusterLayoutHistory shows which layouts are in use.
@@ -196,7 +196,14 @@ pub struct ApplyClusterLayout {
     pub version: u64,
 }
 
-/// Response of ApplyClusterLayout.
+/// Request of CancelClusterLayoutChange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CancelClusterLayoutChange {
+    /// Must be the target version of the current layout change. Otherwise the call fails with 409.
+    pub version: u64,
+}
+
+/// Response of ApplyClusterLayout and CancelClusterLayoutChange.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AppliedLayout {
     pub message: Vec<String>,

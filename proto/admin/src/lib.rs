@@ -106,6 +106,7 @@ endpoints! {
     PreviewClusterLayoutChanges POST,
     ApplyClusterLayout POST,
     RevertClusterLayout POST,
+    CancelClusterLayoutChange POST,
     ClusterLayoutSkipDeadNodes POST,
     PlanCluster POST,
     ListAdminTokens GET,

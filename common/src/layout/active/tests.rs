@@ -185,3 +185,38 @@ fn encoding_without_set_since_still_decodes() {
     let bytes = encode(&LegacyEncoding(now.epoch, now.phase, None, now.current.clone()));
     assert_eq!(decode::<ActiveLayout>(&bytes).unwrap(), now);
 }
+
+#[test]
+fn a_cancelled_change_returns_to_the_old_sets_under_an_unused_version() {
+    let stable = first_stable_layout();
+    let introduced = stable.introduce(layout(&stable.current, &[2, 3])).unwrap();
+    let queued = introduced.queue(layout(&introduced.current, &[2, 4])).unwrap();
+    let cancelled = queued.cancel(7).unwrap();
+    assert_eq!((cancelled.current.version, cancelled.queued.len()), (4, 0));
+    assert_eq!(cancelled.write_sets(Partition(3)), stable.write_sets(Partition(3)));
+    assert_eq!(cancelled.changed_partitions().len(), 16, "the sets are completed again");
+    assert_eq!(decode::<ActiveLayout>(&encode(&cancelled)).unwrap(), cancelled);
+    assert!(!cancelled.includes(&queued), "the queued layout is gone");
+    let finished = cancelled.synced().unwrap().finish().unwrap();
+    assert!(finished.includes(&cancelled) && finished.current.roles == stable.current.roles);
+
+    let superseded = queued.supersede().unwrap();
+    assert_eq!((&superseded.old, &superseded.current), (&queued.old, queued.newest()));
+    assert!(superseded.includes(&queued) && !superseded.has_role(node(3)));
+}
+
+#[test]
+fn a_change_is_abandoned_only_while_the_old_layout_has_every_write() {
+    let stable = first_stable_layout();
+    let introduced = stable.introduce(layout(&stable.current, &[2, 3])).unwrap();
+    assert!(stable.cancel(7).is_err() && introduced.supersede().is_err());
+    assert!(introduced.synced().unwrap().cancel(7).is_err(), "reads have moved");
+    assert!(introduced.skip(&[node(1)].into()).unwrap().cancel(7).is_err(), "a read quorum is given up");
+    assert!(introduced.skip(&[node(3)].into()).unwrap().cancel(7).unwrap().skipped.is_empty());
+    let cancelled = introduced.cancel(7).unwrap();
+    let reused =
+        ActiveLayout { current: Layout { version: 2, ..cancelled.current.clone() }, ..cancelled.clone() };
+    let other_source = ActiveLayout { old: Some(introduced.current.clone()), ..cancelled.clone() };
+    assert!(reused.check_follows(&introduced).is_err() && other_source.check_follows(&introduced).is_err());
+    assert!(ActiveLayout { epoch: 2, ..cancelled }.check_follows(&stable).is_err(), "a version is left out");
+}

@@ -1,10 +1,14 @@
-//! Applies staged layout changes, and parses node capacities.
+//! Applies staged layout changes, cancels a change, and parses node capacities.
 
+use super::find::confirm;
 use super::layout_text::{lines, show_current, show_warnings};
+use super::progress::get_history;
 use super::report::Report;
 use crate::client::Client;
 use hayloft_common::config::size::parse_size;
-use hayloft_proto::admin::{AppliedLayout, AppliedState, ApplyClusterLayout, Endpoint, Node};
+use hayloft_proto::admin::{
+    AppliedLayout, AppliedState, ApplyClusterLayout, CancelClusterLayoutChange, Endpoint, Node,
+};
 
 pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     match parse_size(text) {
@@ -36,6 +40,22 @@ pub(super) async fn apply(client: &Client, version: u64, force: bool) -> anyhow:
         )
         .await?;
     Ok(Report::new(json, lines(&applied.message) + "\n" + &summary(&applied)))
+}
+
+pub(super) async fn cancel(client: &Client, version: Option<u64>, yes: bool) -> anyhow::Result<Report> {
+    let version = match version {
+        Some(version) => version,
+        None => get_history(client).await?.1.current_version,
+    };
+    confirm(
+        yes,
+        &format!("abandon the change to layout version {version}, and any layouts queued behind it"),
+    )?;
+    let request = CancelClusterLayoutChange { version };
+    let (json, AppliedLayout { message, layout, .. }) =
+        client.post_as(Endpoint::CancelClusterLayoutChange, &[], &request).await?;
+    let text = lines(&message) + "\n" + &show_current(&layout) + &show_warnings(&layout.warnings);
+    Ok(Report::new(json, text + "\nTo wait until all nodes have confirmed it: hayloft layout wait\n"))
 }
 
 /// The new layout and what happens next, without the computation's details.

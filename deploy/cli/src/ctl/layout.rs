@@ -1,6 +1,6 @@
 //! `hayloft layout`: stages, previews and applies layout changes.
 
-use super::apply::{apply, default_node_capacity, parse_capacity};
+use super::apply::{apply, cancel, default_node_capacity, parse_capacity};
 use super::consent;
 use super::find::{confirm, find_node, get_layout, known_nodes};
 use super::layout_choose::{self, ChooseOptions};
@@ -54,11 +54,21 @@ pub enum LayoutCommand {
         /// Number of copies to keep: 1, 2, 3 or 5. It is applied together with all staged changes
         #[arg(long, value_name = "N")]
         copies: Option<usize>,
-        /// Give new roles even to nodes that are down. The change then waits for them, and uploads may fail meanwhile
+        /// Apply the layout even if it cannot hold the stored data, or gives new roles to nodes that are down. The change then waits
+        /// for those nodes, and uploads may fail meanwhile
         #[arg(long)]
         force: bool,
     },
-    /// Discard the staged changes. To undo an applied change, stage and apply the previous roles
+    /// Abandon a change that is still copying data, and the layouts queued behind it. The former layout stays, and no data is lost
+    Cancel {
+        /// Target version of the change, as printed by `hayloft layout history` [default: the change in progress]
+        #[arg(long, value_name = "N")]
+        version: Option<u64>,
+        /// Confirm that the copies made so far are deleted
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Discard the staged changes. To undo an applied change, use `layout cancel`, or stage and apply the previous roles
     Revert {
         /// Confirm discarding the changes
         #[arg(long)]
@@ -189,6 +199,7 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
             apply(client, *version, *force).await
         }
         LayoutCommand::Apply { version: None, copies: None, .. } => preview_only(client).await,
+        LayoutCommand::Cancel { version, yes } => cancel(client, *version, *yes).await,
         LayoutCommand::Revert { yes } => {
             confirm(*yes, "discard all staged changes")?;
             let (json, layout) =
@@ -326,12 +337,18 @@ async fn preview(client: &Client) -> Parsed<LayoutPreview> {
     client.post_as(Endpoint::PreviewClusterLayoutChanges, &[], &json!({})).await
 }
 
+/// The staged changes and their effect. An impossible preview has no warnings of its own, so those of `layout` are shown.
+fn show_effect(layout: &ClusterLayout, preview: &LayoutPreview) -> String {
+    let is_impossible = matches!(preview, LayoutPreview::Impossible { .. });
+    let warnings = if is_impossible { show_warnings(&layout.warnings) } else { String::new() };
+    show_staged(layout) + &warnings + "\n" + &show_preview(preview, layout.version)
+}
+
 async fn show_all(client: &Client) -> anyhow::Result<Report> {
     let (json, layout) = get_layout(client).await?;
     let mut text = show_current(&layout);
     if has_staged(&layout) {
-        let effect = show_preview(&preview(client).await?.1, layout.version);
-        text = text + "\n" + &show_staged(&layout) + "\n" + &effect;
+        text = text + "\n" + &show_effect(&layout, &preview(client).await?.1);
     } else {
         text = text + &show_warnings(&layout.warnings) + "\nNo changes are staged.\n";
     }
@@ -345,7 +362,7 @@ async fn preview_only(client: &Client) -> anyhow::Result<Report> {
         "no changes are staged: there is nothing to apply (stage some with `hayloft layout assign`)"
     );
     let (json, preview) = preview(client).await?;
-    let text = show_staged(&layout) + "\n" + &show_preview(&preview, layout.version);
+    let text = show_effect(&layout, &preview);
     let refusal = match preview {
         LayoutPreview::Impossible { .. } => {
             "nothing was applied: the staged changes do not produce a valid layout".to_owned()

@@ -23,6 +23,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RosterInfo};
 use hayloft_proto::machines::unused_invitations;
 use hayloft_proto::roster::{Grant, Invitation, Roster, Statement, Token};
+use serde_json::Value;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,6 +90,7 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
         // Print the tokens now, because the machines need them to join while this command waits.
         text += "Waiting for the machines to join. Ctrl-C leaves the tokens valid; then finish with `hayloft layout apply`.";
         errln!("{}", client.instance.qualify(&text));
+        client.warnings.mark_shown_in(&text);
         let replaced =
             all.iter().filter_map(|json| serde_json::from_value::<CreatedInvitation>(json.clone()).ok());
         let replaced: Vec<NodeId> = replaced.flat_map(|created| created.replaced_nodes).collect();
@@ -100,9 +102,13 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
                 }
             }
         };
-        text = tokio::time::timeout(options.expires_in, applied)
+        let applied = tokio::time::timeout(options.expires_in, applied)
             .await
             .context("the invitations have expired")??;
+        for invitation in all.iter_mut().filter_map(Value::as_object_mut) {
+            invitation.insert("applied".to_owned(), applied.json.clone());
+        }
+        text = applied.text;
     }
     Ok(Report::new(if all.len() == 1 { all.remove(0) } else { all.into() }, text))
 }
@@ -116,7 +122,7 @@ pub(crate) async fn apply_joined(
     client: &Client,
     names: &[String],
     replaced: &[NodeId],
-) -> anyhow::Result<String> {
+) -> anyhow::Result<Report> {
     let (layout, status) = known_nodes(client).await?;
     let mut needs_apply = false;
     for name in names {
@@ -140,15 +146,22 @@ pub(crate) async fn apply_joined(
         needs_apply = true;
     }
     if !needs_apply && !replaced.is_empty() {
-        return Ok("The replacement is under way. To watch progress: hayloft layout wait\n".to_owned());
+        return Ok(Report::new(
+            Value::Null,
+            "The replacement is under way. To watch progress: hayloft layout wait\n".to_owned(),
+        ));
     } else if !needs_apply {
-        return Ok("The machines have joined, and no role is staged for them.\n".to_owned());
+        return Ok(Report::new(
+            Value::Null,
+            "The machines have joined, and no role is staged for them.\n".to_owned(),
+        ));
     }
     let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
     let copies = layout.parameters.replication_factor.unwrap_or(1).max(nodes.min(RECOMMENDED_COPIES));
     let report = apply_copies(client, copies, None, false).await?;
     // The report has no applied layout if another command has applied the roles meanwhile.
-    Ok(serde_json::from_value(report.json).map_or(report.text, |applied| summary(&applied)))
+    let text = serde_json::from_value(report.json.clone()).map_or(report.text, |applied| summary(&applied));
+    Ok(Report::new(report.json, text))
 }
 
 /// Invites a machine that will run a gateway. The token is derived from `seed`, and `registrar` is the address of the node that admits it.

@@ -354,6 +354,16 @@ pub enum Command {
 
 #[boxed(?Send)]
 pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
+    let report = dispatch(client, command).await;
+    if let Ok(report) = &report {
+        client.warnings.mark_shown_in(&report.text);
+    }
+    client.warnings.print_unshown();
+    report
+}
+
+#[boxed(?Send)]
+async fn dispatch(client: &Client, command: &Command) -> anyhow::Result<Report> {
     match command {
         _ if client.is_storage_node && !matches!(command, Command::Health(_)) => {
             anyhow::bail!("this machine runs only a storage node: run this command on a gateway's machine")

@@ -142,7 +142,8 @@ fn remaining_work(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> 
 
 fn phase(history: &ClusterLayoutHistory) -> String {
     let version = history.current_version;
-    let before = version.saturating_sub(1);
+    let draining = history.versions.iter().find(|old| old.status == LayoutVersionStatus::Draining);
+    let before = draining.map_or(version.saturating_sub(1), |old| old.version);
     match history.phase {
         LayoutPhase::Stable if version == 0 => "no layout is applied yet".to_owned(),
         LayoutPhase::Stable => format!("version {version} is in force"),

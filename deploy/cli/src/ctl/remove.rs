@@ -63,6 +63,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     if !plan.is_invitation && !plan.keys.is_empty() {
         if let Some(warning) = &plan.warning {
             errln!("Warning about {name}: {}", printable(warning));
+            client.warnings.mark_shown_in(&printable(warning));
         }
         plan.next_steps.iter().filter(|_| !options.yes).for_each(|step| warn(&printable(&step.text)));
         let pause = if plan.review.is_some() {

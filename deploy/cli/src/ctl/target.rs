@@ -297,9 +297,7 @@ pub(super) async fn test(client: &Client, name: &str, request: &TestTarget) -> P
         result = client.post_as(Endpoint::TestTarget, &query, &request).await;
     }
     let (json, test) = result?;
-    for warning in &test.warnings {
-        warn(warning);
-    }
+    client.warnings.print_unshown();
     Ok((json, test))
 }
 

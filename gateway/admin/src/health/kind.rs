@@ -56,6 +56,9 @@ kinds! {
     "disaster-recovery.md#recover-from-the-loss-of-the-only-open-port" {
         BridgesLost "Storage node {subject} has no public address, and every bridge to it is down: {detail}."
     }
+    "layout.md#cancel-a-change" {
+        LayoutChangeBlocked "The change to layout version {detail} cannot finish, because {subject} lacks the space for its share."
+    }
     "layout.md#remove-a-machine" {
         GatewayRemoved "This gateway no longer belongs to the cluster, so it cannot see its state."
         RemovedNodeInLayout "Machine {subject} was removed, but still has a role in the layout."

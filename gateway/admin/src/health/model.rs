@@ -46,6 +46,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
+    problems.extend(super::blocked_change::problems(facts));
     let removal = own_removal(facts);
     let is_member = removal.is_none();
     let problems = removal.map_or(problems, |removal| vec![removal]);

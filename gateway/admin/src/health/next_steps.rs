@@ -1,5 +1,6 @@
 //! The commands that the operator should run after machines have joined or been removed.
 
+use super::blocked_change;
 use super::capacity::size_of_disks;
 use super::facts::{Facts, zones_of};
 use super::replacements::has_unrelated_changes;
@@ -72,6 +73,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         );
         return vec![step(text, Vec::new())];
     }
+    if let Some(step) = blocked_change::next_step(facts) {
+        return vec![step];
+    }
     let mut steps = Vec::new();
     if layout.is_changing() && !removed.is_empty() {
         let waited_for = &removed - &layout.skipped;
@@ -112,11 +116,16 @@ fn pending_replacement(facts: &Facts) -> Option<NextStep> {
         facts.layout.newest().roles.contains_key(old) && facts.is_connected(**new) && has_live_majority(facts)
     })?;
     let (old, new) = (facts.name(*old), facts.name(*new));
+    let job = facts.workers.iter().find(|job| job.name == crate::Replacements::NAME);
     Some(if has_unrelated_changes(facts) {
         let text = format!(
             "{new} cannot replace {old} while other layout changes are staged. Discard them, and repeat them after the replacement:"
         );
         step(text, vec!["hayloft layout revert --yes".to_owned()])
+    } else if let Some((error, _)) =
+        job.filter(|job| job.errors_in_a_row > 0).and_then(|job| job.last_error.as_ref())
+    {
+        step(format!("{new} cannot replace {old} yet: {error}."), Vec::new())
     } else {
         step(format!("{new} is about to replace {old}. No action is needed."), Vec::new())
     })

@@ -81,6 +81,9 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
                 .to_owned(),
         );
     }
+    if let Some(step) = super::blocked_change::next_step(facts) {
+        return Some(format!("{} `{}`. Then remove the machine.", step.text, step.commands.join("`, `")));
+    }
     if layout.is_changing() {
         return Some(
             "A layout change is under way, and may still need this machine's copies. First run `hayloft layout wait`."

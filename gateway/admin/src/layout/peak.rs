@@ -1,4 +1,4 @@
-//! Estimates each node's peak disk usage during a layout change that involves erasure coding or a witness. A node's *share* of a partition
+//! Estimates each node's disk usage under a layout, and its peak during a change that involves erasure coding or a witness. A node's *share* of a partition
 //! says whether it stores full blocks, fragments or no blocks.
 //!
 //! Nothing is freed until the change ends, so a node stores enough for both its old and its new share. Blocks spread evenly over the
@@ -10,11 +10,11 @@ use hayloft_common::schema::StorageClass;
 use std::collections::BTreeMap;
 
 /// A node's reported disk usage.
-pub(super) struct Usage {
-    pub(super) node: NodeId,
+pub(crate) struct Usage {
+    pub(crate) node: NodeId,
     /// The total size of the node's blocks, including fragments.
-    pub(super) bytes: u64,
-    pub(super) fragment_bytes: u64,
+    pub(crate) bytes: u64,
+    pub(crate) fragment_bytes: u64,
 }
 
 /// Per-node storage cost of each class, in half blocks, if every partition has one block: a full copy counts 2 and a fragment 1.
@@ -50,14 +50,14 @@ fn fragment_partitions(layout: &Layout) -> BTreeMap<NodeId, u64> {
 
 /// The logical bytes of each storage class in one partition. Coded blocks that are still stored as full copies count as standard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PartitionBytes {
+pub(crate) struct PartitionBytes {
     standard: u128,
     coded: u128,
 }
 
 impl PartitionBytes {
     /// Estimates the sizes from the usage reports of nodes that store their data according to `layout`.
-    pub(super) fn estimate(layout: &Layout, usage: impl Iterator<Item = Usage>) -> Self {
+    pub(crate) fn estimate(layout: &Layout, usage: impl Iterator<Item = Usage>) -> Self {
         let (mut bytes, mut fragment_bytes, mut fragments) = (0, 0, 0);
         let (mut standard_halves, mut coded_halves) = (0, 0);
         let stores_blocks = |usage: &Usage| layout.roles.get(&usage.node).is_some_and(|role| !role.witness);
@@ -75,6 +75,22 @@ impl PartitionBytes {
         Self { standard: standard.unwrap_or(0), coded }
     }
 
+    /// Limits the sizes to those of `total` bytes in `partitions`. Disks also hold blocks that are deleted or have moved away, which no node copies.
+    pub(crate) fn at_most(self, total: u64, partitions: usize) -> Self {
+        let (limit, sum) = (u128::from(total).div_ceil(partitions as u128), self.standard + self.coded);
+        if sum <= limit {
+            self
+        } else {
+            Self { standard: self.standard * limit / sum, coded: self.coded * limit / sum }
+        }
+    }
+
+    /// The bytes that each node stores under `layout`, or during its change to `next` if given.
+    pub(crate) fn by_node(self, layout: &Layout, next: Option<&Layout>) -> BTreeMap<NodeId, u64> {
+        let halves = HalfBlockCounts::new(layout, next);
+        halves.standard.keys().map(|node| (*node, self.bytes_on(*node, &halves))).collect()
+    }
+
     fn bytes_on(self, node: NodeId, halves: &HalfBlockCounts) -> u64 {
         let doubled =
             self.standard * count_of(&halves.standard, node) + self.coded * count_of(&halves.coded, node);
@@ -88,15 +104,6 @@ pub(super) struct Overflow {
     pub(super) node: NodeId,
     pub(super) peak: u64,
     pub(super) capacity: u64,
-}
-
-/// The nodes whose share of the stored data in `layout` exceeds their capacity.
-pub(super) fn over_capacity(layout: &Layout, sizes: PartitionBytes) -> impl Iterator<Item = Overflow> {
-    let halves = HalfBlockCounts::new(layout, None);
-    layout.roles.iter().filter_map(move |(&node, role)| {
-        let peak = sizes.bytes_on(node, &halves);
-        (peak > role.capacity).then_some(Overflow { node, peak, capacity: role.capacity })
-    })
 }
 
 /// The first node that has to fetch data and lacks the space for it. Changes between layouts without shares are not checked.

@@ -44,13 +44,17 @@ pub(super) fn predecessors(roster: &Roster, facts: &Facts, name: &str) -> AdminR
 
 pub struct Replacements(pub Arc<Admin>);
 
+impl Replacements {
+    pub(crate) const NAME: &str = "replacements";
+}
+
 impl Worker<Gateway> for Replacements {
     type Error = AdminError;
 
     const BACK_OFF: BackOff = BackOff { first: POLL_INTERVAL, longest: Duration::from_secs(30) };
 
     fn name(&self) -> &'static str {
-        "replacements"
+        Self::NAME
     }
 
     fn wakeup(&self, _: &Gateway) -> impl Future<Output = ()> + Send {

@@ -30,9 +30,10 @@ const HARMLESS: [Endpoint; 8] = [
     Endpoint::TestTarget,
 ];
 /// The endpoints that restore a quorum, without which the confirmations cannot be read.
-const RESTORE_QUORUM: [Endpoint; 8] = [
+const RESTORE_QUORUM: [Endpoint; 9] = [
     Endpoint::AcceptDisk,
     Endpoint::ApplyClusterLayout,
+    Endpoint::CancelClusterLayoutChange,
     Endpoint::ClusterLayoutSkipDeadNodes,
     Endpoint::ImportRoster,
     Endpoint::LaunchRepairOperation,

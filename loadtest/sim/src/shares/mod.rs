@@ -60,6 +60,7 @@ async fn run_fault_phase(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Los
     let (began, until) = (world.log.now(), world.log.now() + length);
     // The random faults must not destroy data, because the planned loss is the only one that the cluster has to tolerate.
     world.tester.spawn("faults", faults::inject(world.clone(), Ledger::new(0), until));
+    world.tester.spawn("abandoned changes", crate::abandon::run(monitor.ctx.clone(), until));
     let clients = (0..world.knobs.clients).map(|n| Client::new(monitor, &format!("c{n}")).run(until));
     let changes_and_loss = async {
         operator::run(world, knobs, length / 2).await;

@@ -51,7 +51,11 @@ const EVENT_LIMIT: Parameter =
 const BEFORE: Parameter = optional("before", "string", "The `next` of the previous response.");
 const RECHECK: Parameter =
     optional("recheck", "boolean", "Make a blocked conversion check now whether it can continue.");
-const FORCE_ROLES: Parameter = optional("force", "boolean", "Give new roles even to nodes that are down.");
+const FORCE_ROLES: Parameter = optional(
+    "force",
+    "boolean",
+    "Apply the layout even if it cannot hold the stored data, or gives new roles to nodes that are down.",
+);
 const CONSENT: Parameter = optional(
     "consent",
     "string",
@@ -209,6 +213,9 @@ impl Operation {
                 LAYOUT.op::<api::AppliedLayout>("Apply the staged changes").query(&[FORCE_ROLES]).body::<api::ApplyClusterLayout>()
             }
             E::RevertClusterLayout => LAYOUT.op::<api::ClusterLayout>("Discard the staged changes"),
+            E::CancelClusterLayoutChange => LAYOUT
+                .op::<api::AppliedLayout>("Abandon a layout change that is still copying, and the queued layouts")
+                .body::<api::CancelClusterLayoutChange>(),
             E::ClusterLayoutSkipDeadNodes => LAYOUT
                 .op::<api::SkippedDeadNodes>("Continue a layout change without the nodes that are down")
                 .query(&[CONSENT])

@@ -55,6 +55,8 @@ struct Task {
     sources: Vec<NodeId>,
     /// How many sources must be pulled from to complete a read quorum.
     needed: usize,
+    /// False if a cancelled change leaves this node with the share that it had synced. A full node must not hold up the way back.
+    needs_blocks: bool,
 }
 
 /// The partitions that `own_id` must complete for the current version.
@@ -68,7 +70,8 @@ fn plan(layout: &ActiveLayout, holdings: &Holdings, own_id: NodeId) -> Vec<Task>
         let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != own_id).collect();
         let own = usize::from(sources.len() < set.len());
         let needed = quorum.saturating_sub(own).max(usize::from(missed_change)).min(sources.len());
-        Task { partition, sources, needed }
+        let stays = layout.old.as_ref().is_some_and(|old| old.same_placement(&layout.current, partition));
+        Task { partition, sources, needed, needs_blocks: missed_change || !stays }
     };
     holdings.to_sync(own_id, layout).into_iter().map(task).collect()
 }
@@ -110,6 +113,14 @@ impl State {
         let pulled = self.pulled.get(&task.partition);
         let was_pulled_from = |node: &&NodeId| pulled.is_some_and(|nodes| nodes.contains(node));
         task.sources.iter().filter(was_pulled_from).count() >= task.needed
+    }
+
+    fn is_done(&self, task: &Task) -> bool {
+        if task.needs_blocks {
+            self.blocks.get(&task.partition).is_some_and(|blocks| blocks.done)
+        } else {
+            self.is_pulled(task)
+        }
     }
 
     fn can_retry(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
@@ -155,8 +166,7 @@ impl Worker<Background> for LayoutSync {
         let rows_left = waiting.len() + tasks.iter().filter(|task| !state.is_pulled(task)).count();
         let blocks_left: u64 =
             state.blocks.values().map(|blocks| blocks.previously_missing.max(blocks.missing)).sum();
-        let is_done = |task: &&Task| state.blocks.get(&task.partition).is_some_and(|blocks| blocks.done);
-        let done = tasks.iter().filter(is_done).count();
+        let done = tasks.iter().filter(|task| state.is_done(task)).count();
         report.progress(done as u64, (tasks.len() + waiting.len()) as u64);
         report.queue(blocks_left);
         report_lost(&state, report);
@@ -237,7 +247,7 @@ async fn find_blocks(
     let now = node.env.now();
     let mut ready: Vec<Partition> = tasks
         .iter()
-        .filter(|task| state.is_pulled(task))
+        .filter(|task| task.needs_blocks && state.is_pulled(task))
         .map(|task| task.partition)
         .filter(|p| state.blocks.get(p).is_none_or(|blocks| !blocks.done && blocks.recheck_at <= now))
         .collect();
@@ -354,7 +364,16 @@ mod tests {
     }
 
     fn task(sources: &[u8], needed: usize) -> Vec<Task> {
-        vec![Task { partition: Partition(0), sources: sources.iter().map(|i| node(*i)).collect(), needed }]
+        let sources = sources.iter().map(|i| node(*i)).collect();
+        vec![Task { partition: Partition(0), sources, needed, needs_blocks: true }]
+    }
+
+    #[test]
+    fn a_cancelled_change_compares_rows_and_fetches_no_blocks() {
+        let old = initial_layout(&[1, 2, 9]);
+        let introduced = layout_on(&old, &[2, 3, 9]);
+        let expected = Task { needs_blocks: false, ..task(&[1, 2], 1).remove(0) };
+        assert_eq!(tasks(&[&old, &introduced, &introduced.cancel(7).unwrap()]), [expected]);
     }
 
     #[test]
