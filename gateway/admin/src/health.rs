@@ -21,6 +21,7 @@ mod feeds;
 mod gauges;
 mod hosts;
 mod kind;
+mod layout_commands;
 mod layout_risks;
 pub(crate) mod legacy;
 mod links;
@@ -77,7 +78,7 @@ pub(super) use {
     next_steps::next_steps,
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
-    replacements::{has_unrelated_changes, pending_replacements},
+    replacements::{REPLACEMENTS_JOB, has_unrelated_changes, pending_replacements},
     routes::{ANNOUNCE_PORT, bridged_routes, has_open_port},
     shortfall::{Shortfall, partition_bytes, shortfalls},
     spool::suggest_witness,

@@ -9,8 +9,6 @@
 
 mod abandon;
 
-pub use abandon::CancelRefusal;
-
 use hayloft_common::boxed;
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
 use hayloft_common::config::size::human_size;
@@ -37,6 +35,31 @@ use std::time::Duration;
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// A layout of up to this many nodes and 256 partitions takes milliseconds, so it is computed on the request's thread.
 const MAX_INLINE_NODES: usize = 32;
+
+/// Why a change cannot be abandoned. Each message continues "the change cannot be cancelled, because".
+#[derive(Debug, thiserror::Error)]
+pub enum CancelRefusal {
+    #[error("none is in progress. To undo a finished change, stage and apply the former roles")]
+    NoChange,
+    #[error("it already returns to the former layout: see `hayloft layout wait`")]
+    AlreadyCancelled,
+    #[error(
+        "all data is copied, and reads use the new layout. Run `hayloft layout wait`, then stage and apply the former roles"
+    )]
+    AlreadyCopied,
+    #[error(
+        "nodes of the former layout were skipped, so the new nodes may have the last copies. Give those more space, and let it finish"
+    )]
+    SourcesSkipped,
+    #[error(
+        "too few of the remaining nodes are up to agree on any further layout. Bring back {down}, or let the change finish"
+    )]
+    NoMajority { down: String },
+    #[error(
+        "it replaces the lost machine {lost}, and the gateway would start it again. Replace the successor instead, with `hayloft node replace`"
+    )]
+    ReplacesLostMachine { lost: String },
+}
 
 /// Why changes were not staged, a layout not applied, or nodes not skipped.
 #[derive(Debug, thiserror::Error)]

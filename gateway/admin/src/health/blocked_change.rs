@@ -3,7 +3,7 @@
 use super::capacity::free_on_disks;
 use super::facts::{Facts, working_disks};
 use super::kind::Kind;
-use super::next_steps::change_commands;
+use super::layout_commands::change_commands;
 use super::problem::Problem;
 use super::shortfall::{Shortfall, offered, partition_bytes};
 use hayloft_common::capability::Capability;

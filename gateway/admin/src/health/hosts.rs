@@ -3,7 +3,7 @@
 use super::acceptance::Warning;
 use super::facts::Facts;
 use super::kind::Kind;
-use super::next_steps::change_commands;
+use super::layout_commands::change_commands;
 use super::problem::Problem;
 use hayloft_common::id::NodeId;
 

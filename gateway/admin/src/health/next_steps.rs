@@ -3,24 +3,17 @@
 use super::blocked_change;
 use super::capacity::size_of_disks;
 use super::facts::{Facts, zones_of};
-use super::replacements::has_unrelated_changes;
-use hayloft_common::id::NodeId;
-use hayloft_common::layout::{
-    Acks, ConsistencyMode, Layout, Partition, Role, ZoneRedundancy, read_quorum, risk,
+use super::layout_commands::{
+    RECOMMENDED_COPIES, apply_commands, change_commands, copies_for, without_misplaced_witnesses,
 };
-use hayloft_common::limits::REPLICATION_FACTORS;
+use super::replacements::{REPLACEMENTS_JOB, has_unrelated_changes};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Acks, ConsistencyMode, Layout, Partition, Role, read_quorum, risk};
 use hayloft_common::text::shell_word;
 use hayloft_proto::admin::{NextStep, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
 const WAIT_COMMAND: &str = "hayloft layout wait";
-/// The fewest copies with which a zone can fail without interrupting service.
-const RECOMMENDED_COPIES: usize = 3;
-
-/// The highest replication factor up to `wanted` that `nodes` nodes can hold.
-pub(super) fn copies_for(wanted: usize, nodes: usize) -> Option<usize> {
-    REPLICATION_FACTORS.iter().copied().filter(|copies| *copies <= wanted.min(nodes)).max()
-}
 
 /// Whether the layout's nodes can agree on a change without the removed ones and those that match `is_lost`.
 pub(super) fn has_majority(facts: &Facts, is_lost: impl Fn(NodeId) -> bool) -> bool {
@@ -116,7 +109,7 @@ fn pending_replacement(facts: &Facts) -> Option<NextStep> {
         facts.layout.newest().roles.contains_key(old) && facts.is_connected(**new) && has_live_majority(facts)
     })?;
     let (old, new) = (facts.name(*old), facts.name(*new));
-    let job = facts.workers.iter().find(|job| job.name == crate::Replacements::NAME);
+    let job = facts.workers.iter().find(|job| job.name == REPLACEMENTS_JOB);
     Some(if has_unrelated_changes(facts) {
         let text = format!(
             "{new} cannot replace {old} while other layout changes are staged. Discard them, and repeat them after the replacement:"
@@ -159,42 +152,6 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     let removals = lost.iter().map(|lost| format!("hayloft remove {} --yes", facts.cli_name(*lost)));
     let text = "If this machine replaces one that is lost for good, run the following. The removal shows how to apply the layout.";
     Some(step(text, assign.into_iter().chain(removals).collect()))
-}
-
-/// The commands that apply the staged changes with this replication factor.
-fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) -> Vec<String> {
-    let parameters = facts.staged.parameters_for(facts.layout.newest());
-    let redundancy = parameters.zone_redundancy;
-    let is_too_strict =
-        matches!(redundancy, ZoneRedundancy::AtLeast(needed) if needed > copies.min(zones_of(roles).len()));
-    let relax = is_too_strict.then(|| "hayloft layout config --zone-redundancy maximum".to_owned());
-    let cannot_code = parameters.coding
-        && zones_of(roles).len() < RECOMMENDED_COPIES
-        && !Role::are_disks_of_one_machine(roles.values());
-    let stop_coding = cannot_code.then(|| "hayloft layout config --coding off".to_owned());
-    relax.into_iter().chain(stop_coding).chain([format!("hayloft layout apply --copies {copies}")]).collect()
-}
-
-/// The commands that turn the staged changes into a valid layout with these roles, and apply it. `None` if no node is left.
-pub(super) fn change_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<Vec<String>> {
-    let (roles, mut commands) = without_misplaced_witnesses(facts, roles);
-    let current_copies = facts.staged.parameters_for(facts.layout.newest()).replication_factor;
-    commands.extend(apply_commands(facts, &roles, copies_for(current_copies, roles.len())?));
-    Some(commands)
-}
-
-/// Drops invalid witness roles. Returns the remaining roles and the removal commands. A new witness is preferred to an existing one.
-fn without_misplaced_witnesses(
-    facts: &Facts,
-    roles: &BTreeMap<NodeId, Role>,
-) -> (BTreeMap<NodeId, Role>, Vec<String>) {
-    let (mut witnesses, mut usable): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
-        roles.clone().into_iter().partition(|(_, role)| role.witness);
-    let retained_witness = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
-    if zones_of(&usable).len() == 2 {
-        usable.extend(retained_witness.and_then(|id| witnesses.remove_entry(&id)));
-    }
-    (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
 }
 
 /// Suggests `node replace` if a new node has joined the zone of a node that is down. Merely adding the new node could leave all partitions

@@ -4,7 +4,8 @@
 
 use super::facts::Facts;
 use super::kind::Kind;
-use super::next_steps::{change_commands, has_majority};
+use super::layout_commands::change_commands;
+use super::next_steps::has_majority;
 use super::problem::{Problem, Subject};
 use super::routes::{endpoint_names, sole_bridges};
 use super::shares::{is_needed_for_rebuild, shares_of};

@@ -7,6 +7,9 @@ use hayloft_proto::machines;
 use hayloft_proto::roster::Roster;
 use std::collections::BTreeMap;
 
+/// The name of the job that hands a lost machine's role to its successor.
+pub(crate) const REPLACEMENTS_JOB: &str = "replacements";
+
 /// Each replaced node that still has a role or is a member, with its successor.
 pub(crate) fn pending_replacements(roster: &Roster, layout: &ActiveLayout) -> BTreeMap<NodeId, NodeId> {
     let mut pending = machines::replacements(roster);

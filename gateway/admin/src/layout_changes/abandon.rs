@@ -1,37 +1,12 @@
 //! Abandons a layout change that is still copying: back to the old layout, or on to the newest queued one.
 
-use super::{ApplyError, LayoutManager, names};
+use super::{ApplyError, CancelRefusal, LayoutManager, names};
 use hayloft_common::boxed;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, InvalidLayout, Layout, Phase};
 use hayloft_proto::message::membership::ReadStatus;
 use std::collections::BTreeSet;
-
-/// Why a change cannot be abandoned. Each message continues "the change cannot be cancelled, because".
-#[derive(Debug, thiserror::Error)]
-pub enum CancelRefusal {
-    #[error("none is in progress. To undo a finished change, stage and apply the former roles")]
-    NoChange,
-    #[error("it already returns to the former layout: see `hayloft layout wait`")]
-    AlreadyCancelled,
-    #[error(
-        "all data is copied, and reads use the new layout. Run `hayloft layout wait`, then stage and apply the former roles"
-    )]
-    AlreadyCopied,
-    #[error(
-        "nodes of the former layout were skipped, so the new nodes may have the last copies. Give those more space, and let it finish"
-    )]
-    SourcesSkipped,
-    #[error(
-        "too few of the remaining nodes are up to agree on any further layout. Bring back {down}, or let the change finish"
-    )]
-    NoMajority { down: String },
-    #[error(
-        "it replaces the lost machine {lost}, and the gateway would start it again. Replace the successor instead, with `hayloft node replace`"
-    )]
-    ReplacesLostMachine { lost: String },
-}
 
 impl LayoutManager {
     /// Abandons the change to `version` and all queued layouts, and returns to the old layout.

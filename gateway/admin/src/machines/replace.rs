@@ -2,7 +2,9 @@
 //!
 //! The roster records the intention, so any gateway continues it. The old node stays a member until its successor has all data.
 
-use crate::health::{Facts, has_live_majority, has_unrelated_changes, pending_replacements, removal_risks};
+use crate::health::{
+    Facts, REPLACEMENTS_JOB, has_live_majority, has_unrelated_changes, pending_replacements, removal_risks,
+};
 use crate::{Admin, AdminError, AdminResult};
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -44,17 +46,13 @@ pub(super) fn predecessors(roster: &Roster, facts: &Facts, name: &str) -> AdminR
 
 pub struct Replacements(pub Arc<Admin>);
 
-impl Replacements {
-    pub(crate) const NAME: &str = "replacements";
-}
-
 impl Worker<Gateway> for Replacements {
     type Error = AdminError;
 
     const BACK_OFF: BackOff = BackOff { first: POLL_INTERVAL, longest: Duration::from_secs(30) };
 
     fn name(&self) -> &'static str {
-        Self::NAME
+        REPLACEMENTS_JOB
     }
 
     fn wakeup(&self, _: &Gateway) -> impl Future<Output = ()> + Send {
