@@ -6,7 +6,7 @@ use crate::forecast::{History, Sizes};
 use crate::space::{disk_free, divide_shared_space};
 use crate::workers::Background;
 use hayloft_proto_rpc::message::recovery::RecoveryStatus;
-use hayloft_proto_rpc::message::space::{SpaceAccount, SpaceForecast, SpaceReport};
+use hayloft_proto_rpc::message::space::{ObservedLimits, SpaceAccount, SpaceForecast, SpaceReport};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -57,8 +57,10 @@ pub(crate) fn report(measured: &Measured) -> SpaceReport {
         regular_churn_bytes: history.regular_churn(background.node.env.wall_millis(), &status),
         forecast: forecast(measured, &account, history, status),
         shortfall_bytes: background.node.rows.metadata_space.shortfall(),
-        unreturned_bytes: store.disks().iter().map(|disk| store.unreturned_bytes(disk.disk).0).sum(),
-        has_hidden_limit: store.has_hidden_limit(),
+        observed: ObservedLimits {
+            unreturned_bytes: store.disks().iter().map(|disk| store.unreturned_bytes(disk.disk).0).sum(),
+            has_hidden_limit: store.has_hidden_limit(),
+        },
         has_missed_writes: background.has_missed_writes(),
     }
 }

@@ -128,6 +128,7 @@ fn extension_fields(endpoint: Endpoint) -> Vec<&'static str> {
             "warnings",
             "warningManual",
             "warningDetails",
+            "problemDetails",
             "needsAttention",
             "verdicts",
             "redundancy",

@@ -140,7 +140,7 @@ fn remedies(facts: &Facts, id: NodeId) -> String {
 
 /// Like [`snapshots`], a cause that comes first in the advice, and ends with a space.
 fn quota(report: &NodeReport) -> &'static str {
-    if report.space.is_some_and(|space| space.has_hidden_limit) {
+    if report.space.is_some_and(|space| space.observed.has_hidden_limit) {
         "Its file system refuses writes although it reports free space, as at a quota or on a pool's full branch. Raise the quota, or free \
          space as follows. "
     } else {
@@ -149,7 +149,7 @@ fn quota(report: &NodeReport) -> &'static str {
 }
 
 fn snapshots(facts: &Facts, id: NodeId, report: &NodeReport) -> String {
-    let bytes = report.space.map_or(0, |space| space.unreturned_bytes);
+    let bytes = report.space.map_or(0, |space| space.observed.unreturned_bytes);
     if bytes == 0 {
         return String::new();
     }
@@ -164,7 +164,7 @@ fn snapshots(facts: &Facts, id: NodeId, report: &NodeReport) -> String {
 /// Nodes on which deleting frees no space.
 pub(super) fn unreturned_space(facts: &Facts) -> Vec<Problem> {
     let warning = |(id, report): (NodeId, &NodeReport)| {
-        let bytes = report.space?.unreturned_bytes;
+        let bytes = report.space?.observed.unreturned_bytes;
         // The advice for a full disk has it already.
         (bytes > 0 && !report.status.disks.iter().any(is_full)).then(|| {
             let advice = snapshots(facts, id, report).trim_end().to_owned();
@@ -275,10 +275,10 @@ mod tests {
     #[test]
     fn snapshots_and_quotas_are_named_when_a_node_has_observed_them() {
         let mut facts = cluster(&[0], 1);
-        report(&mut facts, 0).space.get_or_insert_default().unreturned_bytes = 2 * GB;
+        report(&mut facts, 0).space.get_or_insert_default().observed.unreturned_bytes = 2 * GB;
         assert!(assess(&facts).warnings[0].contains("Delete the ZFS or btrfs snapshots"));
         report(&mut facts, 0).status.disks[0].available = 0;
-        report(&mut facts, 0).space.get_or_insert_default().has_hidden_limit = true;
+        report(&mut facts, 0).space.get_or_insert_default().observed.has_hidden_limit = true;
         let advice = assess(&facts).advice.concat();
         assert!(
             advice.contains("Raise the quota") && advice.contains("Deleting 2.0 GB there has freed no space")

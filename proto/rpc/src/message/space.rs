@@ -13,12 +13,23 @@ pub struct SpaceReport {
     pub has_missed_writes: bool,
     /// Set if the metadata's disk is too full even for deletions: how much has to be freed there.
     pub shortfall_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "ObservedLimits::is_empty")]
+    pub observed: ObservedLimits,
+}
+
+/// What a node has found out about its file systems, beyond the free space that they report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObservedLimits {
     /// Deleted bytes that a file system has not freed, as beside a snapshot. It is 0 while they are small beside the free space.
-    #[serde(default)]
     pub unreturned_bytes: u64,
     /// A file system refuses writes although it reports free space, as at a quota.
-    #[serde(default)]
     pub has_hidden_limit: bool,
+}
+
+impl ObservedLimits {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Where the space of a node's file systems goes. The first four parts add up to what `du` shows, and the next two to what `df` shows as available.
