@@ -198,12 +198,12 @@ def records(node: Json) -> list[Record]:
 
 
 def disk_usage(node: Json) -> int:
-    """The bytes allocated to its blocks and metadata. Holes in files do not count."""
+    """The bytes allocated to its blocks and metadata. Holes in files do not count, nor does the reserve file."""
     total = 0
     for name in ("meta", "data"):
         for path in (pathlib.Path(node["dir"]) / name).rglob("*"):
             try:
-                total += path.stat().st_blocks * 512
+                total += path.stat().st_blocks * 512 * (path.name != "reserve")
             except FileNotFoundError:  # Compacted meanwhile.
                 continue
     return total

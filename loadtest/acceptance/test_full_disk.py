@@ -18,6 +18,7 @@ from machines import ENVIRONMENT, Gateways, Machine, hayloft, parsed
 from metrics import scrape
 
 MIB = 1 << 20
+RESERVE_FILE = 2 * MIB
 NewMachine = Callable[[str], Machine]
 
 
@@ -118,7 +119,7 @@ def test_deleting_frees_a_disk_that_holds_only_metadata(small: NewMachine) -> No
     for key in list(stored)[::2]:
         assert is_accepted(s3.delete_object, key)
         del stored[key]
-    wait_for(lambda: paris.ctl("status")["health"]["capacity"]["freeBytes"] > 12 * MIB, 90)
+    wait_for(lambda: paris.ctl("status")["health"]["capacity"]["freeBytes"] > 12 * MIB - RESERVE_FILE, 90)
     wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(8 * MIB)))
     for key, body in stored.items():
         assert s3.get_object(Bucket="photos", Key=key)["Body"].read() == body

@@ -187,7 +187,7 @@ def test_the_printed_commands_replace_a_disk_and_raise_the_capacity(new_server: 
     wait_for(lambda: "accept-disk" in server.run("status"))
     status = server.run("status")
     assert "survives the loss" not in status
-    server.run(*advice(status, "hayloft capacity")[1:])
+    server.run(*advice(server.run("status", "--details"), "hayloft capacity")[1:])
     wait_for(lambda: "no effect" not in server.run("--json", "status"))
     assert "new disk" in server.run(*advice(status, "hayloft storage accept-disk")[1:])
     assert "Stop the node" in server.run("storage", "accept-disk", str(disks[0]), code=1)

@@ -31,7 +31,7 @@ use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot, staged
 use crate::workers::gc::check_references::CheckRefs;
 use crate::workers::gc::drop_events::DropEvents;
 use crate::workers::gc::drop_versions::DropVersions;
-use crate::workers::gc::promises::Promises;
+use crate::workers::gc::promises::{self, Promises};
 use crate::workers::gc::tombstones::Tombstones;
 use crate::workers::layout::layout_driver;
 use crate::workers::layout::layout_sync::{self, LayoutSync};
@@ -364,7 +364,7 @@ fn wake_on_layout_change(background: &Arc<Background>) {
             if let Some(plane) = node.rows.started_plane() {
                 plane.commit.k2v().hub.end_before(node.control.cluster.layout().epoch);
             }
-            for worker in [table_sync::NAME, layout_sync::NAME, partition_drop::NAME] {
+            for worker in [table_sync::NAME, layout_sync::NAME, partition_drop::NAME, promises::NAME] {
                 background.workers.wake(worker);
             }
         }

@@ -5,7 +5,8 @@
 //! until it has been seen unchanged twice, `promise_keep` apart on the monotonic clock. If a promise's ballot exceeds its row's stamp, because
 //! its proposer disappeared, the worker settles it by rewriting the row on a quorum with a higher stamp.
 //!
-//! Each pass also decides the rows that have no mark, because their writer died or runs release 0.4. Reads of them need a write quorum until then.
+//! Each pass also decides the rows that have no mark, because their writer died or runs release 0.4, or because they were copied to this
+//! node. Reads of them need a write quorum until then, so the end of a layout change starts a pass.
 
 use crate::commit::Job;
 use crate::meta::KeyRange;
@@ -111,6 +112,8 @@ struct Pass {
     began: Option<Duration>,
     from: Option<Bytes>,
     waits: u32,
+    /// The epoch of the last stable layout at which a pass began.
+    epoch: u64,
     /// Hashes of the entries of this pass, and of the one before.
     seen: HashSet<u64>,
     previously_seen: HashSet<u64>,
@@ -155,7 +158,8 @@ impl Worker<Background> for Promises {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let retention = background.settings.promise_keep;
-        if node.control.cluster.layout().is_empty() {
+        let layout = node.control.cluster.layout();
+        if layout.is_empty() {
             return Ok(Next::After(retention));
         }
         let now = node.env.now();
@@ -164,7 +168,12 @@ impl Worker<Background> for Promises {
             if pass.from.is_none() {
                 let remaining =
                     pass.began.map_or(Duration::ZERO, |began| (began + retention).saturating_sub(now));
-                if !remaining.is_zero() {
+                if !layout.is_changing()
+                    && std::mem::replace(&mut pass.epoch, layout.epoch()) != layout.epoch()
+                {
+                    // An early pass removes nothing.
+                    pass.seen.retain(|_| remaining.is_zero());
+                } else if !remaining.is_zero() {
                     return Ok(Next::After(remaining));
                 }
                 (pass.began, pass.waits) = (Some(now), 0);
