@@ -82,6 +82,7 @@ capabilities! {
     SecretReplacement since Release(0, 5), StorageNodes, "a new secret for an existing access key";
     PointReads since Release(0, 5), StorageNodes, "reading recovery points through a gateway";
     AbandonedChanges since Release(0, 6), AllMembers, "cancelling a layout change (`hayloft layout cancel`)";
+    RecentlyDeleted since Release(0, 6), AllMembers, "finding recently deleted objects, and undoing a restore by its ID";
 }
 
 /// One use of a capability.

@@ -4,6 +4,10 @@
 //! A [`Stamp`] need not be close to real time. A replica that holds a newer row answers `Outdated(stamp)`, and the writer retries with a
 //! higher stamp. Correctness therefore never depends on clocks; accurate clocks only avoid retries.
 
+mod restore;
+
+pub use restore::{InvalidRestoreId, RestoreId, RestoreMark};
+
 use crate::env::Env;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -56,11 +60,22 @@ impl Stamp {
 pub struct HybridClock {
     env: Env,
     last: Arc<Mutex<u64>>,
+    mark: Option<RestoreMark>,
 }
 
 impl HybridClock {
     pub fn new(env: Env) -> Self {
-        Self { env, last: Arc::new(Mutex::new(0)) }
+        Self { env, last: Arc::new(Mutex::new(0)), mark: None }
+    }
+
+    /// The same clock, for the writes of a restore.
+    #[must_use]
+    pub fn with_mark(&self, mark: RestoreMark) -> Self {
+        Self { mark: Some(mark), ..self.clone() }
+    }
+
+    pub fn mark(&self) -> Option<RestoreMark> {
+        self.mark
     }
 
     /// A new stamp for a plain write, higher than any that this method has returned before.
@@ -68,7 +83,11 @@ impl HybridClock {
         let wall = self.env.wall_micros().min(MAX_MICROS / 2);
         let mut last = self.last.lock();
         *last = wall.max(*last + 1);
-        Stamp { micros: *last, writer: self.env.random_u64() & !1 }
+        let random = self.env.random_u64() & !1;
+        Stamp {
+            micros: *last,
+            writer: self.mark.map_or(RestoreMark::avoid(random), |mark| mark.embed_in(random)),
+        }
     }
 
     /// A new stamp that is also above `floor`.

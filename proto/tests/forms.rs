@@ -121,6 +121,8 @@ fn message_and_reply_encodings_are_stable() {
         table::ReadCounters,
         table::CountLocked,
         table::CheckSpace,
+        table::CountKeys,
+        point::FindDeleted,
     };
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());

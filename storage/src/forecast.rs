@@ -100,7 +100,7 @@ impl History {
         let day_ms = status.interval_ms.max(1);
         let is_full_after = |days: &u64| {
             // A point that is not aging yet will be within a day.
-            let expired = status.points.iter().filter(|point| {
+            let expired = status.lasting_points().filter(|point| {
                 point.aged_ms.map_or(0, |aged| aged + day_ms) + (days - 1) * day_ms >= status.retention_ms
             });
             let added = growth * days + churn * (*days).min(status.retention_ms.div_ceil(day_ms) + 1);
@@ -181,6 +181,7 @@ mod tests {
                 point.aged_ms < Some(self.status.retention_ms)
             });
             self.status.points.push(RecoveryPoint {
+                is_hourly: false,
                 id: 0,
                 taken_ms: self.now_ms,
                 is_daily: true,

@@ -169,6 +169,16 @@ pub enum PlantedBug {
     ReportedSpaceTrusted,
     /// Compaction continues although it frees no space.
     CompactionUnchecked,
+    /// A node takes only daily recovery points.
+    NoHourlyPoints,
+    /// A node looks for deleted objects only in its newest recovery point.
+    NewestPointOnly,
+    /// A restore gives objects their ACLs back without being asked.
+    RestoreKeepsAcls,
+    /// A full node refuses the rows of a restore like new data.
+    RestoreNeedsSpace,
+    /// The undo of a restore also reverts what clients have written since.
+    UndoRewinds,
     /// A node serves a database that is older than its metadata mirror.
     OlderDatabaseTrusted,
     /// A node reports that it is a current copy, whatever it has missed.

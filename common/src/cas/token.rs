@@ -7,7 +7,7 @@
 
 use super::is_ballot;
 use crate::hash::Hash;
-use crate::stamp::Stamp;
+use crate::stamp::{RestoreMark, Stamp};
 
 /// The bits of a writer number that hold the token. The low 16 bits distinguish attempts made in the same microsecond.
 const TOKEN_BITS: u64 = !0xffff;
@@ -20,7 +20,7 @@ impl IdempotencyToken {
     /// Derives the token from `request_id`, which must be unique to the request and the same in each of its retries.
     pub fn of(request_id: &[u8]) -> Self {
         let hash = Hash::of(request_id);
-        Self(u64::from_le_bytes(std::array::from_fn(|at| hash.0[at])) & TOKEN_BITS)
+        Self(RestoreMark::avoid(u64::from_le_bytes(std::array::from_fn(|at| hash.0[at]))) & TOKEN_BITS)
     }
 
     /// Embeds the token in `ballot`.

@@ -18,7 +18,7 @@ pub use actions::Level;
 pub use condition_key::ConditionKey;
 pub use document::{Effect, Policy, Principals, Statement};
 pub use evaluation::{Assumption, Evaluation, MAX_STEPS};
-pub use publish::{PUBLISHED, WEBSITE, creators, publish, set_create_only};
+pub use publish::{PUBLISHED, WEBSITE, creators, publish, set_create_only, without_grants};
 pub use region::{Region, is_listing};
 
 /// Longest policy, in bytes, as in S3.

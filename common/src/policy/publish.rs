@@ -65,6 +65,11 @@ pub fn set_create_only(
     })
 }
 
+/// A policy setting with only its `Deny` statements. Returns `None` if it has none.
+pub fn without_grants(policy: &Value) -> Result<Option<Value>, serde_json::Error> {
+    edit(Some(policy), "", |statements, _| statements.retain(|statement| statement["Effect"] == "Deny"))
+}
+
 /// The keys that have create-only access through [`set_create_only`].
 pub fn creators(policy: &Value) -> BTreeSet<String> {
     let document: Value = policy["Policy"].as_str().and_then(|text| parse(text).ok()).unwrap_or_default();
@@ -84,6 +89,18 @@ fn with_statements(
     name: &str,
     make: impl FnOnce(&str) -> Vec<Value>,
 ) -> Result<Option<Value>, serde_json::Error> {
+    edit(old, name, |statements, arn| {
+        statements.retain(|statement| statement["Sid"] != sid);
+        statements.extend(make(arn));
+    })
+}
+
+/// Changes the statements of a policy setting. `change` also gets the bucket's ARN.
+fn edit(
+    old: Option<&Value>,
+    name: &str,
+    change: impl FnOnce(&mut Vec<Value>, &str),
+) -> Result<Option<Value>, serde_json::Error> {
     // A policy's resources use the name that the bucket had when the policy was set.
     let name = old.and_then(|old| old["Bucket"].as_str()).unwrap_or(name);
     let mut document = match old.and_then(|old| old["Policy"].as_str()) {
@@ -94,8 +111,7 @@ fn with_statements(
         Value::Array(statements) => statements,
         one => vec![one],
     };
-    statements.retain(|statement| statement["Sid"] != sid);
-    statements.extend(make(&format!("arn:aws:s3:::{name}")));
+    change(&mut statements, &format!("arn:aws:s3:::{name}"));
     if statements.is_empty() {
         return Ok(None);
     }

@@ -10,7 +10,7 @@
 
 use super::{ObjectRow, ObjectVersion, Slot};
 use crate::id::VersionId;
-use crate::stamp::Stamp;
+use crate::stamp::{RestoreMark, Stamp};
 use std::cmp::Reverse;
 
 /// The prefix of the ids of retained versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
@@ -45,9 +45,25 @@ impl VersionId {
 
     /// The stamp in the id of a retained version, with the writer truncated. `None` for other ids.
     pub fn created_at(self) -> Option<Stamp> {
-        let micros = self.created_micros()?;
+        Some(Stamp { micros: self.created_micros()?, writer: self.writer() })
+    }
+
+    fn writer(self) -> u64 {
         let writer = self.0[4 + TIME_BYTES..].iter().fold(0, |writer, byte| writer << 8 | u64::from(*byte));
-        Some(Stamp { micros, writer: writer << (64 - 8 * WRITER_BYTES) })
+        writer << (64 - 8 * WRITER_BYTES)
+    }
+
+    /// The restore that wrote this version, if any.
+    pub fn restore_mark(self) -> Option<RestoreMark> {
+        RestoreMark::of(self.writer())
+    }
+
+    /// Marks a random id. The id of a retained version gets the mark from its stamp.
+    #[must_use]
+    pub fn with_restore_mark(mut self, mark: RestoreMark) -> Self {
+        let writer = mark.embed_in(self.writer()).to_be_bytes();
+        self.0[4 + TIME_BYTES..].copy_from_slice(&writer[..WRITER_BYTES]);
+        self
     }
 
     /// Whether clients know the version by this id, and not as `null`.

@@ -72,6 +72,8 @@ fn restore_details(action: &Action) -> String {
         text_if(&body["exact"], "newer objects deleted"),
         with_affixes("only under ", &body["prefix"], ""),
         with_affixes("only ", &body["key"], ""),
+        text_if(&body["withAccess"], "with access settings"),
+        action.details.join(", "),
     ])
 }
 

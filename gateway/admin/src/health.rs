@@ -26,6 +26,7 @@ mod layout_risks;
 pub(crate) mod legacy;
 mod links;
 pub(crate) mod locked;
+mod loss;
 #[cfg(test)]
 mod loss_tests;
 mod losses;

@@ -402,6 +402,7 @@ impl Admin {
             Endpoint::CleanupIncompleteUploads => json(&self.cleanup_uploads(call).await?),
             Endpoint::InspectObject => json(&self.inspect_object(call).await?),
             Endpoint::RestoreObjects => json(&self.restore_objects(call).await?),
+            Endpoint::ListDeletedObjects => json(&self.list_deleted(call).await?),
             Endpoint::ReadRecoveryPoint => json(&self.past_folder(call).await?),
             Endpoint::CreateBucketSnapshot => json(&self.create_snapshot(call).await?),
             Endpoint::DeleteBucketSnapshot => json(&self.delete_snapshot(call).await?),

@@ -108,7 +108,8 @@ fn describe_rpc_error(error: RpcError) -> String {
 fn status_to_api(status: &RecoveryStatus, now_ms: u64) -> NodeRecoveryPoints {
     let to_api = |point: &RecoveryPoint| {
         let aged_ms = point.aged_ms.filter(|_| !status.is_frozen);
-        let info = point_to_api(point, aged_ms.map(|aged| status.retention_ms.saturating_sub(aged) / 1000));
+        let info =
+            point_to_api(point, aged_ms.map(|aged| status.retention_of(point).saturating_sub(aged) / 1000));
         RecoveryPointInfo { is_damaged: status.damaged_points.contains(&point.id), ..info }
     };
     NodeRecoveryPoints {
@@ -124,6 +125,7 @@ fn point_to_api(point: &RecoveryPoint, expires_in_secs: Option<u64>) -> Recovery
         id: format!("{:016x}", point.id),
         taken: date::iso(point.taken_ms),
         is_daily: point.is_daily,
+        is_hourly: point.is_hourly,
         expires_in_secs,
         retained_bytes: point.retained_bytes,
         is_damaged: false,

@@ -188,13 +188,7 @@ impl Gateway {
 
     /// Reads and restores the state that `points` have.
     pub fn past(&self, points: store::points::Points) -> restore::Past {
-        restore::Past::new(
-            points,
-            self.objects.clone(),
-            self.overlay.clone(),
-            self.control.clone(),
-            self.items.clone(),
-        )
+        restore::Past::new(points, self.objects.clone(), self.overlay.clone(), self.control.clone())
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds none.

@@ -155,6 +155,7 @@ endpoints! {
     GetVerification GET,
     ListRecoveryPoints GET,
     ReadRecoveryPoint GET,
+    ListDeletedObjects GET,
     EnableRecoveryPoints POST,
     CreateRecoveryPoint POST,
     ReleaseRecoveryPoints POST,

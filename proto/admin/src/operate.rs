@@ -266,8 +266,11 @@ pub struct RecoveryPointInfo {
     pub id: String,
     /// When the point was taken, by the node's clock.
     pub taken: String,
-    /// False for an extra point.
+    /// False for an hourly or an extra point.
     pub is_daily: bool,
+    /// It expires one interval after the next point.
+    #[serde(default)]
+    pub is_hourly: bool,
     /// How much longer the node must run before the point expires; `null` while the point does not age.
     pub expires_in_secs: Option<u64>,
     /// Blocks that neither the current data nor a later point needs. Earlier points may need them too.

@@ -50,8 +50,14 @@ mod tests {
     fn a_release_order_is_bound_to_its_key_cluster_node_and_points() {
         let (key, other_key) = (RecoveryKey::new([1; 20]), RecoveryKey::new([2; 20]));
         let (authority, node) = (key.authority(), NodeId([3; 32]));
-        let point =
-            |id, taken_ms| RecoveryPoint { id, taken_ms, is_daily: true, aged_ms: None, retained_bytes: 0 };
+        let point = |id, taken_ms| RecoveryPoint {
+            id,
+            taken_ms,
+            is_daily: true,
+            aged_ms: None,
+            retained_bytes: 0,
+            is_hourly: false,
+        };
         let existing = [point(7, 100), point(8, 200)];
         let order = sign(&key, authority.cluster, node, vec![(7, 100)]);
         assert_eq!(verify(&order, authority, node, &existing), Ok(vec![7]));

@@ -45,7 +45,10 @@ impl Node {
     /// Counts rows of this size against the free space and the host's limit, or refuses them.
     pub(crate) async fn claim_space(&self, priority: Priority, bytes: u64) -> Result<(), RpcError> {
         let (space, store) = (&self.rows.metadata_space, &self.blocks.store);
-        let priority = if self.control.planted.has(PlantedBug::DeletionsNeedSpace) {
+        let planted = self.control.planted;
+        let priority = if planted.has(PlantedBug::DeletionsNeedSpace)
+            || planted.has(PlantedBug::RestoreNeedsSpace) && priority == Priority::Maintenance
+        {
             Priority::NewData
         } else {
             priority

@@ -25,14 +25,20 @@ pub(super) struct Changes {
     pub(super) bytes: usize,
     /// False if the changes only record the progress of background work, which does not justify spinning up a disk.
     is_significant: bool,
+    /// Whether they include rows or the block index.
+    has_data: bool,
 }
 
 impl Changes {
     fn record(&mut self, batch: &Batch) {
         self.bytes = self.bytes.saturating_add(batch.bytes() + batch.len() * size_of::<Change>());
         self.is_significant |= batch.iter().any(|(space, key, _)| {
-            space != Space::Node || !(key.starts_with(ROUND_PREFIX) || key == schedule::KEY)
+            space != Space::Node
+                || !(key.starts_with(ROUND_PREFIX)
+                    || [schedule::KEY, schedule::HOURLY_KEY].contains(&&key[..]))
         });
+        self.has_data =
+            self.has_data || batch.iter().any(|(space, ..)| space.tag() <= Space::BlockIndex.tag());
         if self.bytes > MAX_BYTES {
             self.list = Vec::new();
         } else {
@@ -65,6 +71,10 @@ impl RecordingEngine {
 
     pub(super) fn has_changes(&self) -> bool {
         self.changes.lock().is_significant
+    }
+
+    pub(super) fn has_data_changes(&self) -> bool {
+        self.changes.lock().has_data
     }
 
     pub(super) fn writes_to(&self, space: Space) -> u64 {

@@ -4,6 +4,7 @@
 //! points are taken on a schedule, and *extra* points on request. A point begins to *age* towards its expiry once a later daily point is stored.
 
 mod automatic;
+mod hourly;
 mod reads;
 mod reports;
 
@@ -13,7 +14,7 @@ use super::disk_copy::{Backlog, Update};
 use super::disk_task::DiskTask;
 use super::error::RecoveryError;
 use super::incidents::Incidents;
-use super::points::{OpenPoint, Points};
+use super::points::{OpenPoint, PointCopies, Points};
 use super::schedule::{Point, Schedule};
 use crate::blocks::DiskId;
 use crate::completeness::Tracker;
@@ -27,7 +28,6 @@ use hayloft_common::config::WorkerSettings;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto_rpc::message::point::Trigger;
-use hayloft_proto_rpc::message::recovery::RecoveryStatus;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +48,9 @@ enum StateKind {
     Newest,
     DailyPoint,
     ExtraPoint,
-    AutomaticPoint(Trigger),
+    HourlyPoint,
+    /// With its ID.
+    AutomaticPoint(u64),
 }
 
 /// The mirror's mutable state. Times are on the monotonic clock.
@@ -66,8 +68,11 @@ struct Inner {
     unwritten: Option<(Duration, u64)>,
     /// No state was taken since the start. The first is due at once, so that any copy of the stopped node's database is older than the mirror.
     is_first_state: bool,
-    /// A daily point that failed is not tried again before this.
+    /// No daily point is taken before this: after one has failed, and for an hour after the node was idle.
     retry_daily_at: Duration,
+    hourly_due_at: Option<Duration>,
+    /// An hourly point that neither the database nor a catalog lists yet.
+    unsaved_point: Option<u64>,
     /// The digest of the roster (the cluster's member list) that was saved with the last state.
     roster: Option<Hash>,
     /// No daily point is known to have clients' data.
@@ -160,6 +165,8 @@ impl Mirror {
             unwritten: None,
             is_first_state: true,
             retry_daily_at: Duration::ZERO,
+            hourly_due_at: None,
+            unsaved_point: None,
             roster: None,
         };
         let mirror = Arc::new(Self {
@@ -233,7 +240,8 @@ impl Mirror {
     pub async fn take_point(self: &Arc<Self>) -> Result<u64, RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
         self.check_takes_points()?;
-        let is_extra = |point: &&Point| !point.is_daily && Trigger::of(point.id).is_none();
+        let is_extra =
+            |point: &&Point| !point.is_daily && !point.is_hourly && Trigger::of(point.id).is_none();
         let extra_points = self.inner.lock().schedule.points.iter().filter(is_extra).count();
         if extra_points >= MAX_EXTRA_POINTS {
             return Err(RecoveryError::TooManyPoints(extra_points));
@@ -284,42 +292,6 @@ impl Mirror {
         inner.disks.values().filter(|_| self.has_layout()).for_each(|disk| disk.erase(sequence));
     }
 
-    /// The status of the mirror and its recovery points. Does no I/O.
-    pub fn status(&self) -> RecoveryStatus {
-        let (inner, env) = (self.inner.lock(), &self.node.env);
-        let (is_enabled, is_frozen) = (self.is_enabled(&inner.schedule), self.is_frozen());
-        let will_take_point =
-            is_enabled && !is_frozen && (inner.needs_daily_point() || self.engine.has_changes());
-        let behind_since = inner.unwritten.map(|(since, _)| since).or(inner.changed_at);
-        RecoveryStatus {
-            is_enabled,
-            is_frozen: is_frozen && !inner.schedule.points.is_empty(),
-            interval_ms: self.interval_ms,
-            retention_ms: self.retention_ms,
-            next_point_in_ms: will_take_point
-                .then(|| inner.schedule.next_daily_in_ms(env.wall_millis(), self.interval_ms)),
-            points: inner.schedule.list(),
-            retained_bytes: self.node.blocks.store.retained_bytes(),
-            mirror_bytes: inner.catalogs().flat_map(|catalog| catalog.run_sizes().into_values()).sum(),
-            mirror_lag_ms: behind_since.map_or(0, |since| env.now().saturating_sub(since).as_millis() as u64),
-            errors: inner.errors(),
-            damaged_points: inner.incidents.damaged_points.iter().copied().collect(),
-        }
-    }
-
-    /// As [`Mirror::status`], without the points that are only on offline disks. Such points are unreadable, but can still be released.
-    pub fn readable_status(&self) -> RecoveryStatus {
-        let (mut status, readable) = (self.status(), self.node.blocks.store.readable_disks());
-        let inner = self.inner.lock();
-        status.points.retain(|point| {
-            let mut disks = readable.iter().filter_map(|id| inner.disks.get(id));
-            disks.any(|disk| {
-                disk.is_loading() || disk.copy().is_some_and(|copy| copy.catalog().state(point.id).is_some())
-            })
-        });
-        status
-    }
-
     pub fn point_ids(&self) -> Vec<u64> {
         self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
     }
@@ -329,7 +301,13 @@ impl Mirror {
     pub async fn points(&self) -> Option<Points> {
         let _operation = self.begin(DiskTask::is_loading).await;
         let inner = self.inner.lock();
-        let copies_of = |point: &Point| point.is_written.then(|| (point.sequence, inner.copies_of(point.id)));
+        let copies_of = |point: &Point| {
+            point.is_written.then(|| PointCopies {
+                sequence: point.sequence,
+                is_hourly: point.is_hourly,
+                copies: inner.copies_of(point.id),
+            })
+        };
         let points: Option<_> = inner.schedule.points.iter().map(copies_of).collect();
         points.filter(|_| !inner.may_have_unknown_points()).map(Points::new)
     }
@@ -440,8 +418,13 @@ impl Mirror {
         }
         let is_active = !self.is_frozen();
         let has_expired = is_active && self.expire(&mut inner.schedule);
-        if is_active
-            && self.is_enabled(&inner.schedule)
+        let takes_points = is_active && self.is_enabled(&inner.schedule);
+        let is_hourly_due = takes_points && self.plan_hourly_point(inner);
+        if !inner.needs_daily_point() && !self.engine.has_data_changes() && inner.unwritten.is_none() {
+            // Otherwise a deletion would cause the overdue point, and be half in it.
+            inner.retry_daily_at = env.now() + self.hour();
+        }
+        if takes_points
             && inner.schedule.next_daily_in_ms(env.wall_millis(), self.interval_ms) == 0
             && inner.retry_daily_at <= env.now()
             && inner.schedule.points.iter().all(|point| point.is_written)
@@ -449,6 +432,9 @@ impl Mirror {
         {
             inner.retry_daily_at = env.now() + self.write_delay();
             return Some(StateKind::DailyPoint);
+        }
+        if is_hourly_due {
+            return Some(StateKind::HourlyPoint);
         }
         let is_delay_over = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
         (inner.is_first_state || has_expired || is_delay_over || self.engine.is_filled())
@@ -474,7 +460,7 @@ impl Mirror {
             expired.extend(schedule.points.iter().map(|point| point.id));
         }
         schedule.release(&expired);
-        !expired.is_empty()
+        self.is_low_on_space() && self.expire_hourly(schedule) || !expired.is_empty()
     }
 
     /// Takes a state, waits a bounded time for the disks, and returns its ID.
@@ -483,10 +469,7 @@ impl Mirror {
         operation: &OperationGuard,
         kind: StateKind,
     ) -> Result<u64, RecoveryError> {
-        let id = match (kind, self.node.env.random_u64()) {
-            (StateKind::AutomaticPoint(trigger), random) => trigger.point_id(random),
-            (_, random) => random,
-        };
+        let id = if let StateKind::AutomaticPoint(id) = kind { id } else { self.node.env.random_u64() };
         if !self.has_layout() {
             return self.save(operation).await.map(|()| id);
         }
@@ -535,9 +518,14 @@ impl Mirror {
             partition_bits: cluster.layout().current.bits,
             ..State::default()
         };
-        if state.is_point {
-            inner.schedule.add(&state, kind == StateKind::DailyPoint);
+        self.expire_hourly(&mut inner.schedule);
+        match kind {
+            StateKind::Newest => {}
+            StateKind::HourlyPoint => inner.schedule.add_hourly(&state),
+            _ => inner.schedule.add(&state, kind == StateKind::DailyPoint),
         }
+        inner.hourly_due_at.take_if(|_| state.is_point);
+        inner.unsaved_point = None;
         let changed_at = inner.changed_at.take().unwrap_or(env.now());
         inner.unwritten.get_or_insert((changed_at, state.sequence));
         let (mut record, disks) = (inner.schedule.to_batch(), inner.disks.clone());

@@ -5,9 +5,11 @@
 //!
 //! `changes` records what is committed, `mirror` decides when a state is written, and `disk_copy` writes it to one disk. `schedule` has the
 //! rules for points, and `incidents` what an operator must be told. `view` reads a state, for `restore`, for extraction, and to decide which released blocks a point needs.
+//! `timeline` reads all points at once, so that `deleted` can find what is gone.
 
 mod catalog;
 mod changes;
+mod deleted;
 mod disk_copy;
 mod disk_task;
 mod error;
@@ -19,6 +21,7 @@ mod run;
 mod schedule;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod view;
 
 pub use catalog::{Catalog, DIRECTORY, State};

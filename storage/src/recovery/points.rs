@@ -21,8 +21,12 @@ pub(crate) struct OpenPoint {
     pub(crate) node: NodeId,
 }
 
-/// A point's sequence number, and its metadata snapshot on each disk that stores the point.
-pub(super) type PointCopies = (u64, Vec<(Arc<dyn Disk>, State)>);
+pub(super) struct PointCopies {
+    pub(super) sequence: u64,
+    pub(super) is_hourly: bool,
+    /// Its state on each disk that stores it.
+    pub(super) copies: Vec<(Arc<dyn Disk>, State)>,
+}
 
 /// All recovery points of a node. Their files are opened on first use, so that sleeping disks are not woken unnecessarily.
 pub struct Points {
@@ -34,46 +38,53 @@ pub struct Points {
 
 impl Points {
     pub(super) fn new(mut copies: Vec<PointCopies>) -> Self {
-        copies.sort_by_key(|(sequence, _)| Reverse(*sequence));
+        copies.sort_by_key(|point| Reverse(point.sequence));
         Self { copies, views: BTreeMap::new(), runs: OpenRuns::default() }
     }
 
     /// The sequence number of the newest point that needs `copy`. An unreadable point is assumed to need every copy. Blocks its thread.
+    ///
+    /// An hourly point is named only if the last other point before it does not need the copy, so that the other points' sizes mean what they
+    /// would without hourly ones.
     pub fn newest_requiring(&mut self, copy: &RetainedCopy) -> Option<u64> {
-        self.requiring(copy).next()
+        if copy.point.is_some_and(|known| self.copies.iter().any(|point| point.sequence == known)) {
+            return copy.point;
+        }
+        let newest = (0..self.copies.len()).find(|index| self.requires(*index, copy))?;
+        let lasting = (newest..self.copies.len()).find(|index| !self.copies[*index].is_hourly);
+        let named = lasting.filter(|index| *index == newest || self.requires(*index, copy));
+        Some(self.copies[named.unwrap_or(newest)].sequence)
     }
 
-    /// As [`Points::newest_requiring`], for all points.
+    /// The sequence numbers of all points that need `copy`.
     pub(super) fn requiring(&mut self, copy: &RetainedCopy) -> impl Iterator<Item = u64> {
-        let Self { copies, views, runs } = self;
-        copies.iter().enumerate().filter_map(move |(index, (sequence, copies))| {
-            match copy.point {
-                Some(known) if known == *sequence => return copy.point,
-                // Later points rely on another copy of the block, such as the fragment that replaced this one.
-                Some(known) if known < *sequence => return None,
-                _ => {}
-            }
-            let view =
-                views.entry(index).or_insert_with(|| StateView::open_with(runs, copies, OnDamage::Fail));
-            match indexed_location(view, &copy.block) {
-                Ok(indexed)
-                    if !indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share())) =>
-                {
-                    None
-                }
-                // A bucket is emptied just before its deletion. That point must not retain the blocks that still await collection.
-                _ if copies.first().is_some_and(|(_, state)| {
-                    Trigger::of(state.id) == Some(Trigger::BucketDeletion)
-                        && matches!(
-                            Tables::new(state.partition_bits).may_be_in_use(view, &copy.block),
-                            Ok(false)
-                        )
-                }) =>
-                {
-                    None
-                }
-                _ => Some(*sequence),
-            }
-        })
+        (0..self.copies.len())
+            .filter_map(move |index| self.requires(index, copy).then(|| self.copies[index].sequence))
+    }
+
+    fn requires(&mut self, index: usize, copy: &RetainedCopy) -> bool {
+        let PointCopies { sequence, is_hourly, copies } = &self.copies[index];
+        let is_lasting_after =
+            |known| self.copies[index..].iter().any(|point| !point.is_hourly && point.sequence > known);
+        match copy.point {
+            Some(known) if known == *sequence => return true,
+            // Later points rely on another copy of the block, such as the fragment that replaced this one. The entry stands for the hourly points
+            // that directly follow its own.
+            Some(known) if is_lasting_after(known) => return false,
+            _ => {}
+        }
+        let view = self
+            .views
+            .entry(index)
+            .or_insert_with(|| StateView::open_with(&mut self.runs, copies, OnDamage::Fail));
+        let needs_share = indexed_location(view, &copy.block).map_or(true, |indexed| {
+            indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share()))
+        });
+        // These points often follow a deletion. They must not retain the blocks that still await collection.
+        let is_unused = |(_, state): &(_, State)| {
+            (*is_hourly || Trigger::of(state.id) == Some(Trigger::BucketDeletion))
+                && matches!(Tables::new(state.partition_bits).may_be_in_use(view, &copy.block), Ok(false))
+        };
+        needs_share && !copies.first().is_some_and(is_unused)
     }
 }

@@ -3,6 +3,9 @@
 //! *Daily* points are taken on a schedule, and *extra* points on request. A point begins to *age* once a later daily point is stored. Its age is
 //! measured by two clocks, the wall clock and the node's running time, and it expires when both reach the retention period.
 //!
+//! An *hourly* point begins to age once any later point is stored, and lasts only a day. A second record says which points are hourly, so that
+//! release 0.5 can read the first. Without it, they count as extra points.
+//!
 //! A point is deleted from the disks only when it is listed as released here. An unknown point on a disk is added to the record, so losing the record
 //! or rolling it back can only keep points longer.
 
@@ -16,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub const KEY: &[u8] = b"recovery";
 /// The number of released points that are remembered, so that they are not imported again from a disk that was offline or read-only.
 const MAX_RELEASED: usize = 256;
+pub(super) const HOURLY_KEY: &[u8] = b"recovery: hourly";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Point {
@@ -28,6 +32,8 @@ pub(super) struct Point {
     /// The wall clock when it began to age, and the node's running time since then.
     age: Option<(u64, u64)>,
     pub(super) retained_bytes: u64,
+    #[serde(skip)]
+    pub(super) is_hourly: bool,
 }
 
 impl Point {
@@ -48,6 +54,20 @@ pub(super) struct Schedule {
     /// The points, in the order in which they were added.
     pub(super) points: Vec<Point>,
     released: Vec<u64>,
+    /// Kept apart, so that the many hourly points do not displace the others.
+    #[serde(skip)]
+    released_hourly: Vec<u64>,
+}
+
+/// The IDs of the hourly points.
+#[derive(Serialize, Deserialize)]
+struct HourlyRecord {
+    points: Vec<u64>,
+    released: Vec<u64>,
+}
+
+impl Format for HourlyRecord {
+    const NAME: &'static str = "record of hourly points";
 }
 
 impl Format for Schedule {
@@ -61,17 +81,26 @@ impl Schedule {
     }
 
     pub(super) fn load(view: &dyn View) -> Result<Option<Self>, MetaError> {
-        let stored = view.get(Space::Node, KEY)?;
-        stored
-            .map(|bytes| {
-                codec::decode(&bytes)
-                    .map_err(|error| MetaError::corrupt("the record of recovery points", error))
-            })
-            .transpose()
+        let corrupt = |error| MetaError::corrupt("the record of recovery points", error);
+        let Some(stored) = view.get(Space::Node, KEY)? else { return Ok(None) };
+        let mut schedule: Self = codec::decode(&stored).map_err(corrupt)?;
+        if let Some(stored) = view.get(Space::Node, HOURLY_KEY)? {
+            let hourly: HourlyRecord = codec::decode(&stored).map_err(corrupt)?;
+            schedule.points.iter_mut().for_each(|point| point.is_hourly = hourly.points.contains(&point.id));
+            schedule.released_hourly = hourly.released;
+        }
+        Ok(Some(schedule))
     }
 
     pub(super) fn to_batch(&self) -> Batch {
-        Batch::of_put(Space::Node, KEY, codec::encode(self))
+        let points: Vec<u64> =
+            self.points.iter().filter(|point| point.is_hourly).map(|point| point.id).collect();
+        let mut batch = Batch::of_put(Space::Node, KEY, codec::encode(self));
+        if !points.is_empty() || !self.released_hourly.is_empty() {
+            let hourly = HourlyRecord { points, released: self.released_hourly.clone() };
+            batch.extend(Batch::of_put(Space::Node, HOURLY_KEY, codec::encode(&hourly)));
+        }
+        batch
     }
 
     pub(super) fn has_point(&self, id: u64) -> bool {
@@ -80,7 +109,7 @@ impl Schedule {
 
     /// Whether the state `id` is or was a point.
     pub(super) fn has_listed(&self, id: u64) -> bool {
-        self.has_point(id) || self.released.contains(&id)
+        self.has_point(id) || self.released.contains(&id) || self.released_hourly.contains(&id)
     }
 
     pub(super) fn add(&mut self, state: &State, is_daily: bool) {
@@ -92,7 +121,15 @@ impl Schedule {
             is_written: false,
             age: None,
             retained_bytes: 0,
+            is_hourly: false,
         });
+    }
+
+    pub(super) fn add_hourly(&mut self, state: &State) {
+        self.add(state, false);
+        if let Some(point) = self.points.last_mut() {
+            point.is_hourly = true;
+        }
     }
 
     /// Whether `state` is the current or an earlier state of this database.
@@ -117,6 +154,9 @@ impl Schedule {
             return;
         };
         self.points[index].is_written = true;
+        for point in self.points[..index].iter_mut().filter(|point| point.is_hourly) {
+            point.age.get_or_insert((now_ms, 0));
+        }
         if self.points[index].is_daily {
             self.last_daily = Some((self.points[index].taken_ms, 0));
             self.begin_aging(index, now_ms);
@@ -165,7 +205,7 @@ impl Schedule {
 
     /// Whether the present interval began with [`Schedule::release_early`].
     pub(super) fn follows_release(&self) -> bool {
-        !self.released.is_empty()
+        !(self.released.is_empty() && self.released_hourly.is_empty())
             && self
                 .last_daily
                 .is_some_and(|(wall_ms, _)| self.points.iter().all(|point| point.taken_ms != wall_ms))
@@ -181,9 +221,19 @@ impl Schedule {
     }
 
     pub(super) fn release(&mut self, ids: &[u64]) {
-        self.released
-            .extend(self.points.extract_if(.., |point| ids.contains(&point.id)).map(|point| point.id));
-        self.released.drain(..self.released.len().saturating_sub(MAX_RELEASED));
+        for point in self.points.extract_if(.., |point| ids.contains(&point.id)) {
+            let released = if point.is_hourly { &mut self.released_hourly } else { &mut self.released };
+            released.push(point.id);
+            released.drain(..released.len().saturating_sub(MAX_RELEASED));
+        }
+    }
+
+    /// Releases the hourly points that have aged for `retention_ms`, and returns whether there were any.
+    pub(super) fn expire_hourly(&mut self, now_ms: u64, retention_ms: u64) -> bool {
+        let mut expired = self.expired(now_ms, retention_ms, retention_ms);
+        expired.retain(|id| self.points.iter().any(|point| point.id == *id && point.is_hourly));
+        self.release(&expired);
+        !expired.is_empty()
     }
 
     /// Also restarts the daily interval. A full node's daily point is usually overdue, and would retain all that the owner deletes next.
@@ -200,6 +250,7 @@ impl Schedule {
             is_daily: point.is_daily,
             aged_ms: point.age.map(|(_, running_ms)| running_ms),
             retained_bytes: point.retained_bytes,
+            is_hourly: point.is_hourly,
         };
         let mut points: Vec<_> = self.points.iter().filter(|point| point.is_written).map(describe).collect();
         points.sort_by_key(|point| point.taken_ms);
@@ -229,6 +280,23 @@ pub fn release_stopped(engine: &dyn Engine, ids: &[u64]) -> Result<(), MetaError
 mod tests {
     use super::*;
     use crate::meta::memory::MemoryDisk;
+
+    #[test]
+    fn an_hourly_point_ages_from_the_next_point_and_is_an_extra_one_without_its_record() {
+        let (engine, mut schedule) = (MemoryDisk::new().open().unwrap(), Schedule::new(1, Some(0)));
+        for id in [1, 2] {
+            schedule.add_hourly(&State { id, ..State::default() });
+            schedule.mark_written(id, 10 * id);
+        }
+        engine.commit(schedule.to_batch(), true).unwrap();
+        assert_eq!(Schedule::load(&engine).unwrap().unwrap(), schedule);
+        let old: Schedule = codec::decode(&engine.get(Space::Node, KEY).unwrap().unwrap()).unwrap();
+        assert!(old.points.len() == 2 && old.points.iter().all(|point| !point.is_hourly && !point.is_daily));
+        assert!(!schedule.expire_hourly(1000, 100), "the node has not run for so long");
+        schedule.add_running_time(100);
+        assert!(!schedule.expire_hourly(119, 100) && schedule.expire_hourly(120, 100));
+        assert!(schedule.has_point(2) && !schedule.has_point(1) && schedule.has_listed(1));
+    }
 
     #[test]
     fn an_overdue_point_is_not_taken_right_after_a_release() {

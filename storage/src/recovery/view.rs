@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-type OpenRun = Result<Arc<Run>, Damage>;
+pub(super) type OpenRun = Result<Arc<Run>, Damage>;
 
 /// Opens each run once, however many states share it. Disks are identified by their memory address, because their names need not be unique.
 #[derive(Default)]
@@ -97,6 +97,23 @@ impl Merged {
             older.head.take_if(|(key, _)| *key == entry.0);
         }
         Ok(self.range.contains(&entry.0).then_some(entry))
+    }
+
+    /// Returns the next key. `values` receives its entry in each run that has one, with that run's index among the readable runs.
+    pub(super) fn next_in_all(
+        &mut self,
+        values: &mut Vec<(usize, Option<Bytes>)>,
+    ) -> Result<Option<Bytes>, Damage> {
+        for cursor in &mut self.cursors {
+            cursor.fill(&self.range.from)?;
+        }
+        let first = self.cursors.iter().filter_map(|cursor| Some(&cursor.head.as_ref()?.0)).min();
+        let Some(key) = first.filter(|key| self.range.contains(key)).cloned() else { return Ok(None) };
+        values.clear();
+        for (index, cursor) in self.cursors.iter_mut().enumerate() {
+            values.extend(cursor.head.take_if(|(other, _)| *other == key).map(|(_, value)| (index, value)));
+        }
+        Ok(Some(key))
     }
 
     /// As [`Merged::next`], without deletions.

@@ -158,7 +158,7 @@ impl Service {
             has_staged_rows: !control.staged.is_empty(),
             cloned_peers: control.membership.cloned_peers(),
             has_acknowledged_losses: self.background.verification.acknowledged_losses() > 0,
-            recovery: Some(self.background.recovery.readable_status().summary(self.node.env.wall_millis())),
+            recovery: Some(self.background.recovery.summary()),
         })
     }
 

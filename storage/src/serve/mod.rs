@@ -111,6 +111,7 @@ handlers! {
     table {
         WriteRows => write_rows,
         CheckSpace => check_space,
+        CountKeys => count_keys,
         ReadRow => read_row,
         ReadRange => read_range,
         ListKeys => list_keys,
@@ -200,6 +201,7 @@ handlers! {
         ReadPointK2vIndex => read_point_k2v_index,
         GetRetainedBlock => get_retained_block,
         EnsurePoint => ensure_point,
+        FindDeleted => find_deleted,
     }
     recovery {
         ReadRecovery => read_recovery,

@@ -10,8 +10,8 @@ use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message;
 use hayloft_proto_rpc::message::k2v::ReadK2vIndexReply;
 use hayloft_proto_rpc::message::point::{
-    AtPoint, GetRetainedBlock, ListPointKeys, ReadPointCoverage, ReadPointK2vIndex, ReadPointRange,
-    ReadPointRow,
+    AtPoint, FindDeleted, GetRetainedBlock, ListPointKeys, ReadPointCoverage, ReadPointK2vIndex,
+    ReadPointRange, ReadPointRow,
 };
 use hayloft_proto_rpc::transport::body::Body;
 
@@ -60,6 +60,13 @@ impl Service {
             self.read_point(point, move |point| point.tables.read_k2v_index(&point.view, &read, &|_| true));
         let (entries, next) = page.await?;
         reply(&ReadK2vIndexReply { entries, next, refused: Vec::new() })
+    }
+
+    pub(super) async fn find_deleted(&self, Request { message, .. }: Request<FindDeleted>) -> HandlerResult {
+        let mirror = self.background.recovery.clone();
+        let now_ms =
+            self.node.env.wall_millis().saturating_add_signed(self.node.control.membership.clock_offset_ms());
+        reply(&self.node.rows.read_tables(move |_, view| mirror.find_deleted(view, &message, now_ms)).await?)
     }
 
     pub(super) async fn get_retained_block(&self, request: Request<GetRetainedBlock>) -> HandlerResult {

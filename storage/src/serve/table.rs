@@ -1,7 +1,7 @@
 //! Handlers that read and write table rows. Writes go through the commit queue, and reads use a snapshot of the metadata engine.
 
 use super::repair_row::is_damaged;
-use super::{HandlerResult, Request, Service, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::budget::Priority;
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
@@ -11,14 +11,15 @@ use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_common::sealing::Sealable as _;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::Senders;
 use hayloft_proto_rpc::message::table::{
-    CheckSpace, CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
-    ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
+    CheckSpace, CountKeys, CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply,
+    ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -170,6 +171,12 @@ impl Service {
     pub(super) async fn count_locked(&self, Request { message, .. }: Request<CountLocked>) -> HandlerResult {
         self.node.control.check_placement(&Hash::of(&message.partition_key))?;
         reply(&self.node.rows.read_tables(move |tables, view| tables.count_locked(view, &message)).await?)
+    }
+
+    pub(super) async fn count_keys(&self, Request { message, .. }: Request<CountKeys>) -> HandlerResult {
+        self.node.control.check_placement(&Hash::of(&message.partition_key))?;
+        check_at_most(message.prefixes.len(), MAX_LIST_PAGE, "prefixes")?;
+        reply(&self.node.rows.read_tables(move |tables, view| tables.count_keys(view, &message)).await?)
     }
 
     pub(super) async fn read_counters(

@@ -6,9 +6,9 @@
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
 
-const HEADER_LEN: usize = 4;
+pub(crate) const HEADER_LEN: usize = 4;
 /// The suffix that follows the object key in the sort key of an object's own row.
-pub(super) const OBJECT: &[u8] = &[0];
+pub(crate) const OBJECT: &[u8] = &[0];
 
 /// The partition of a partition key: the top bits of its hash.
 pub fn partition(partition_key: &[u8], bits: u8) -> u16 {

@@ -20,7 +20,7 @@ use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::cas::Evidence;
 use hayloft_common::schema::{TableId, sort_key};
-use hayloft_proto_rpc::message::table::{ListEntry, ListKeys, ListKeysReply};
+use hayloft_proto_rpc::message::table::{CountKeys, ListEntry, ListKeys, ListKeysReply, MAX_COUNTED};
 use serde_bytes::ByteBuf;
 
 /// The maximum number of rows examined for one page.
@@ -58,6 +58,27 @@ impl Tables {
         })?;
         let omitted = lister.omitter.map(Omitter::finish).unwrap_or_default();
         Ok(ListKeysReply { entries: lister.entries, next, omitted, evidence: lister.evidence })
+    }
+
+    pub(crate) fn count_keys(self, view: &dyn View, request: &CountKeys) -> Result<Vec<u64>, TablesError> {
+        let (mut counts, mut visited) = (Vec::new(), 0);
+        for prefix in &request.prefixes {
+            let (first, mut count) =
+                (self.key(&request.partition_key, &sort_key::prefix(prefix.as_bytes())), 0);
+            let range = KeyRange::prefix(first.as_bytes());
+            try_scan(view, Space::Table(TableId::Object), &range, Direction::Forward, |key, value| {
+                let is_current =
+                    sort_key::split(&key[first.base().len()..]).is_some_and(|(_, slot)| slot == OBJECT);
+                count += u64::from(is_current && Stored::parse(TableId::Object, key, value)?.live);
+                visited += 1;
+                Ok(if visited < MAX_COUNTED { Step::Next } else { Step::Stop })
+            })?;
+            if visited >= MAX_COUNTED {
+                break;
+            }
+            counts.push(count);
+        }
+        Ok(counts)
     }
 }
 

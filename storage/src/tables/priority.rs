@@ -5,6 +5,7 @@ use crate::budget::Priority;
 use crate::meta::View;
 use hayloft_common::codec;
 use hayloft_common::schema::{K2vItemRow, ObjectRow, Row, TableId};
+use hayloft_common::stamp::RestoreMark;
 use hayloft_proto_rpc::message::table::{ReadRow, RowBytes};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,6 +14,8 @@ enum Effect {
     /// An upload, a part or a K2V value.
     AddsValue,
     AddsMarker,
+    /// A version or a K2V value that a restore brings back. Its blocks are on the disks already.
+    Restores,
     /// An entry of the event log, or another record that a gateway keeps for itself.
     AddsSystemRecord,
     /// The key never existed, or this replica has missed its write. A replica cannot tell which.
@@ -31,12 +34,14 @@ impl Tables {
         let (first, has) = (effects.first().copied(), |effect| effects.contains(&effect));
         Ok(if first == Some(Effect::AddsVersion) || has(Effect::AddsValue) {
             Priority::NewData
+        } else if first == Some(Effect::Restores) {
+            Priority::Maintenance
         } else if first == Some(Effect::RewritesVersion) || has(Effect::Deletes) {
             // In a versioned bucket, these also write live rows, such as a copy of the `null` version.
             Priority::Deletion
         } else if has(Effect::AddsVersion) || has(Effect::AddsMarker) {
             Priority::NewData
-        } else if has(Effect::AddsTombstone) || has(Effect::AddsSystemRecord) {
+        } else if [Effect::AddsTombstone, Effect::AddsSystemRecord, Effect::Restores].into_iter().any(has) {
             Priority::Maintenance
         } else {
             Priority::Deletion
@@ -52,6 +57,12 @@ impl Tables {
             },
             TableId::K2vItem => match codec::decode::<K2vItemRow>(&row.bytes) {
                 Ok(item) if item.is_live() && item.bucket.is_system() => Effect::AddsSystemRecord,
+                Ok(item)
+                    if item.is_live()
+                        && item.item.dots().all(|(writer, ..)| RestoreMark::of(writer.0).is_some()) =>
+                {
+                    Effect::Restores
+                }
                 Ok(item) if item.is_live() => Effect::AddsValue,
                 Ok(item) if self.read_short(view, &key_of(&item))?.is_some() => Effect::Deletes,
                 Ok(_) => Effect::AddsTombstone,
@@ -102,7 +113,11 @@ impl Tables {
                 // The stored row wins. A deletion carries the version's earlier row, and anti-entropy may deliver its tombstone first.
                 Effect::Neutral
             } else if !version.is_marker() {
-                Effect::AddsVersion
+                if RestoreMark::of(row.stamp.writer).is_some() {
+                    Effect::Restores
+                } else {
+                    Effect::AddsVersion
+                }
             } else if replaced.is_some_and(|replaced| !replaced.is_marker()) {
                 Effect::Deletes
             } else {

@@ -43,9 +43,12 @@ pub enum BucketCommand {
     Create(CreateOptions),
     /// Bring back deleted or overwritten objects, or a deleted bucket
     #[command(long_about = "Bring back deleted or overwritten objects, or a deleted bucket.\n\n\
-        Objects come from the bucket's versions where it has them, and otherwise from the newest recovery points up to that time. \
-        Objects created later are kept, unless --exact is given. A restore can be undone, and continues when it is repeated.")]
+        Without --at, it brings back the last state of everything that is missing, and changes nothing that exists. With --at, it also reverts \
+        what was overwritten since. Objects created later are kept, unless --exact is given. A restore grants no access, can be undone, and \
+        continues when it is repeated.")]
     Restore(RestoreOptions),
+    /// List the deleted buckets that can still be restored
+    Deleted,
     /// Create and manage named snapshots of a versioned bucket; no data is copied
     Snapshot(SnapshotOptions),
     /// Migrate a bucket from another S3 store while it is in use
@@ -296,6 +299,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         }
         BucketCommand::Info { bucket } => Ok(report(find_bucket_access(client, bucket).await?)),
         BucketCommand::Snapshot(options) => snapshot::run(client, options).await,
+        BucketCommand::Deleted => restore::deleted::run(client).await,
         BucketCommand::Restore(options) => restore::run(client, options).await,
         BucketCommand::Origin(command) => origin::run(client, command).await,
         BucketCommand::Export(options) => origin::export(client, options).await,

@@ -10,6 +10,7 @@ use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand};
+use hayloft_common::config::moment::{Moment, MomentError};
 use hayloft_common::config::size::{human_size, parse_duration};
 use hayloft_common::env::Env;
 use hayloft_common::errln;
@@ -49,12 +50,15 @@ pub enum RecoveryCommand {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("points").required(true), override_usage = "hayloft recovery-points release [OPTIONS] [TIME]...")]
 pub struct Release {
-    /// The points that were taken at these times, exactly as they are listed. Required without --older-than or --all
+    /// The points that were taken at these times, exactly as they are listed. Required without --older-than, --after or --all
     #[arg(value_name = "TIME", group = "points")]
     times: Vec<Timestamp>,
     /// The points that are older than this, such as 3d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "points")]
     older_than: Option<Duration>,
+    /// The points that were taken after this time, such as that of an attack whose damage you have restored
+    #[arg(long, value_name = "TIME", value_parser = parse_after, group = "points")]
+    after: Option<u64>,
     /// All points
     #[arg(long, group = "points")]
     all: bool,
@@ -66,6 +70,10 @@ pub struct Release {
     /// Confirm the permanent loss of the data that only these points have
     #[arg(long)]
     yes: bool,
+}
+
+fn parse_after(text: &str) -> Result<u64, MomentError> {
+    Moment::parse(text, Env::real().wall_millis()).map(|moment| moment.last_ms)
 }
 
 /// The nodes' names, for output.
@@ -128,7 +136,7 @@ async fn list(client: &Client, names: &NodeNames, on: &NodeSelector) -> anyhow::
     if !points.is_empty() {
         let _ = write!(
             text,
-            "\n{points}\nTo read a point on its node's machine, see `hayloft extract --help`.\n"
+            "\n{points}\nTo bring back what was deleted, see `hayloft bucket restore --help`. `hayloft extract` reads a point on its node's machine.\n"
         );
     }
     Ok(names.report(json, text, &nodes.error))
@@ -141,10 +149,15 @@ fn points_table(names: &NodeNames, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>)
             let expires = match point.expires_in_secs {
                 Some(secs) => format!("in {}", format_secs(secs)),
                 None if node.summary.is_frozen => "never: the node was removed".to_owned(),
+                None if point.is_hourly => format!(
+                    "{} after the next point",
+                    format_secs(node.interval_secs.min(node.retention_secs))
+                ),
                 None => format!("{} after the next daily point", format_secs(node.retention_secs)),
             };
             let kind = match u64::from_str_radix(&point.id, 16).ok().and_then(Trigger::of) {
                 _ if point.is_daily => "daily",
+                _ if point.is_hourly => "hourly",
                 Some(Trigger::Restore) => "before a restore",
                 Some(Trigger::BucketDeletion) => "before a deletion",
                 None => "extra",
@@ -258,6 +271,8 @@ impl Release {
             node.points.retain(|point| {
                 self.all
                     || id_and_time(point).is_ok_and(is_old)
+                    || id_and_time(point)
+                        .is_ok_and(|(_, taken_ms)| self.after.is_some_and(|after| taken_ms > after))
                     || self.times.iter().any(|time| is_at(point, time))
             });
             !node.points.is_empty()

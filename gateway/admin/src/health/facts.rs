@@ -65,6 +65,8 @@ pub struct Facts {
     pub has_recovery_key: bool,
     /// Mistakes in this gateway's settings.
     pub setting_warnings: Vec<String>,
+    /// Where a reported mass deletion was, once that is known.
+    pub loss: Option<hayloft_gateway_data::restore::Loss>,
     /// The review after a gateway's removal is not known to be confirmed.
     pub has_open_review: bool,
     /// This gateway's own roster revokes it.

@@ -196,6 +196,9 @@ kinds! {
         PointsDamaged "Recovery points on {subject} are damaged."
         PointsLost "Recovery points on {subject} were lost."
     }
+    "recovery-points.md#what-points-keep" {
+        HourlyPointsPaused "Node {subject} takes no hourly recovery points, because it is low on space."
+    }
     "recovery-points.md#the-metadata-mirror" {
         MirrorStale "The metadata mirror on {subject} is not up to date."
     }

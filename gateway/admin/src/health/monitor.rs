@@ -4,6 +4,7 @@ use super::acceptance::Accepted;
 use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
 use super::locked::LockedBytes;
+use super::loss::LossSearch;
 use super::model::assess;
 use super::replacements::pending_replacements;
 use super::spool_trend::SpoolTrend;
@@ -58,6 +59,7 @@ pub struct Monitor {
     tls: Option<Arc<Tls>>,
     resealer: Option<Arc<Resealer>>,
     survey: Arc<Survey>,
+    loss: Arc<LossSearch>,
     locked: Arc<LockedBytes>,
     state: Mutex<State>,
 }
@@ -118,6 +120,7 @@ impl Monitor {
             tls,
             resealer,
             survey: Arc::default(),
+            loss: Arc::default(),
             locked: Arc::default(),
             state: Mutex::default(),
         })
@@ -166,7 +169,9 @@ impl Monitor {
         {
             return health.clone();
         }
-        let health = assess(&self.facts());
+        let facts = self.facts();
+        self.find_loss(&facts);
+        let health = assess(&facts);
         self.state.lock().cached_health = Some((now, health.clone()));
         health
     }
@@ -178,7 +183,16 @@ impl Monitor {
         let surveyed = tokio::time::timeout(REFRESH_WAIT, self.start_survey(Duration::ZERO));
         let _ =
             futures::future::join4(self.poll_nodes(), counted, surveyed, self.refresh_acceptances()).await;
+        let _ = tokio::time::timeout(REFRESH_WAIT, self.find_loss(&self.facts())).await;
         assess(&self.facts())
+    }
+
+    fn find_loss(&self, facts: &Facts) -> oneshot::Receiver<()> {
+        let can_search = self.gateway.control.require(Capability::RecentlyDeleted).is_ok();
+        let reports = facts.reports_by_node().filter(|_| can_search);
+        let deletions =
+            reports.filter_map(|(id, report)| Some((id, report.evidence.as_ref()?.mass_deletion?.id)));
+        self.loss.start((self.membership.cluster(), &self.gateway), deletions.collect(), self.now_ms())
     }
 
     /// Reads which warnings the operator has accepted, and whether the latest review is confirmed.
@@ -382,6 +396,7 @@ impl Monitor {
             encryption,
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
+            loss: self.loss.loss(),
             setting_warnings: hayloft_common::warnings::current(),
             has_open_review: self.gateway.control.has_open_review(),
             is_revoked: cluster.pool().trust().is_removed(),

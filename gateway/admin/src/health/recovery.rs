@@ -8,6 +8,8 @@ use super::problem::{Problem, Subject};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
+use hayloft_common::text::shell_word;
+use hayloft_gateway_data::restore::Loss;
 use hayloft_proto::admin::{RecoverySummary, Unit, WarningLevel};
 use hayloft_proto::message::evidence::{MassDeletion, Restore};
 use hayloft_proto::message::membership::NodeReport;
@@ -32,6 +34,7 @@ pub(super) fn recovery_warnings(facts: &Facts) -> Vec<Warning> {
                 .and_then(|recovery| stale_mirror(node.clone(), recovery))
                 .map(Warning::fault),
         );
+        all.extend(report.recovery.as_ref().and_then(|recovery| paused_hourly_points(node, recovery)));
     }
     all
 }
@@ -96,11 +99,11 @@ fn mass_deletion(facts: &Facts) -> Option<Warning> {
         Kind::MassDeletion,
         Subject::cluster(),
         format!(
-            "On {}, it is {} of {}. `hayloft encrypt` also causes this. If it is unexpected, restore the data with `hayloft extract` before \
-             the recovery points expire: `hayloft recovery-points` shows when.",
+            "On {}, it is {} of {}. {}",
             facts.name(*id),
             human_size(largest.bytes),
-            human_size(largest.total_bytes)
+            human_size(largest.total_bytes),
+            undo_advice(facts.loss.as_ref())
         ),
     )
     .measure_of(largest.bytes, largest.total_bytes, Unit::Bytes);
@@ -108,6 +111,37 @@ fn mass_deletion(facts: &Facts) -> Option<Warning> {
         problem,
         deletions.iter().map(|(deletion, id)| format!("deletion {id} {}", deletion.id)),
     ))
+}
+
+fn undo_advice(loss: Option<&Loss>) -> String {
+    let Some(loss) = loss else {
+        return "`hayloft encrypt` also causes this. If it is unexpected, restore the data before the recovery points expire: \
+                `hayloft bucket restore BUCKET` shows what is missing."
+            .to_owned();
+    };
+    let (bucket, folder) = (&loss.bucket, loss.folder.escape_debug());
+    let place = if loss.folder.is_empty() { String::new() } else { format!(", under \"{folder}\"") };
+    // Whoever can write a key chooses the folder's name, so the command has only names that cannot end it.
+    let is_plain = !loss.folder.is_empty() && !loss.folder.contains(|it: char| it == '`' || it.is_control());
+    let prefix = if is_plain { format!(" --prefix={}", shell_word(&loss.folder)) } else { String::new() };
+    let (verb, at) = if loss.is_overwritten {
+        ("overwritten", format!(" --at {}", write_iso(loss.first_ms.saturating_sub(1))))
+    } else {
+        ("deleted", String::new())
+    };
+    format!(
+        "Most was {verb} in the bucket \"{bucket}\"{place}, from {} on. If that is unexpected, `hayloft bucket restore {}{prefix}{at}` shows \
+         what can come back, until the recovery points expire.",
+        write_iso(loss.first_ms),
+        shell_word(&loss.bucket)
+    )
+}
+
+fn paused_hourly_points(node: Subject, recovery: &RecoverySummary) -> Option<Warning> {
+    let advice = "Until it has more, what exists for less than a day may not be restorable there. The daily points continue.";
+    let mut warning = Warning::fault(Problem::new(Kind::HourlyPointsPaused, node, advice));
+    warning.level = WarningLevel::Risk;
+    recovery.hourly.is_paused.then_some(warning)
 }
 
 /// Release 0.4 reports only the recently retained bytes, which include moved data.

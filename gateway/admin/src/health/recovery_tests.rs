@@ -17,7 +17,8 @@ fn health(live: u64, recovery: RecoverySummary) -> ClusterHealth {
 }
 
 fn one_recovery_point(retained_bytes: u64, aged_ms: Option<u64>) -> RecoverySummary {
-    let points = vec![RecoveryPoint { id: 1, taken_ms: 0, is_daily: true, aged_ms, retained_bytes }];
+    let points =
+        vec![RecoveryPoint { id: 1, taken_ms: 0, is_daily: true, aged_ms, retained_bytes, is_hourly: false }];
     RecoveryStatus { is_enabled: true, interval_ms: 100, points, retained_bytes, ..RecoveryStatus::default() }
         .summary(0)
 }

@@ -5,6 +5,7 @@ use super::facts::{Facts, is_full};
 use super::kind::Kind;
 use super::problem::{Problem, Subject};
 use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ZoneRedundancy;
 use hayloft_proto::admin::{NodeState, SpaceForecast, Unit};
@@ -124,12 +125,22 @@ fn remedies(facts: &Facts, id: NodeId) -> String {
     });
     let recovery = facts.report(id).and_then(|report| report.recovery.as_ref());
     let points = recovery.filter(|recovery| recovery.point_count > 0).map(|recovery| {
-        format!(
-            " Its recovery points keep deleted data until they expire: {} of blocks so far, and whatever you delete next. If nothing has to be restored, \
-             `hayloft recovery-points release --all --node {}` frees that space.",
-            human_size(recovery.retained_bytes),
-            facts.cli_name(id)
-        )
+        let kept = format!(
+            " Its recovery points keep deleted data until they expire: {} of blocks so far, and whatever you delete next.",
+            human_size(recovery.retained_bytes)
+        );
+        match facts.loss.as_ref().filter(|loss| loss.is_overwritten) {
+            Some(loss) => format!(
+                "{kept} If the overwrite in the bucket \"{}\" is unexpected, restore that first: it needs no space. Then \
+                 `hayloft recovery-points release --after {}` frees what was written over it.",
+                loss.bucket,
+                write_iso(loss.first_ms)
+            ),
+            None => format!(
+                "{kept} If nothing has to be restored, `hayloft recovery-points release --all --node {}` frees that space.",
+                facts.cli_name(id)
+            ),
+        }
     });
     let delay = " Deleted blocks are freed after `block_grace`, by default 10 minutes, and those of an interrupted upload after an hour.";
     [Some(buckets.to_owned()), locked, uploads, points, Some(delay.to_owned())]

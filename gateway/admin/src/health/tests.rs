@@ -101,6 +101,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         secret_gateway_zones: [].into(),
         has_recovery_key: false,
         setting_warnings: Vec::new(),
+        loss: None,
         has_open_review: false,
         choices: hayloft_proto::roster::Choices::default(),
         is_revoked: false,

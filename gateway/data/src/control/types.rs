@@ -52,7 +52,7 @@ impl Bucket {
 }
 
 /// The row of a bucket with one index shard, and no name, quota or creation date.
-pub(super) fn empty_row(id: BucketId) -> BucketRow {
+pub(crate) fn empty_row(id: BucketId) -> BucketRow {
     BucketRow {
         id,
         created_ms: 0,

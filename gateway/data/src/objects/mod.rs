@@ -54,7 +54,7 @@ use crate::rows::read::Consistency;
 use crate::store::Store;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{ChecksumKind, ObjectRow};
-use hayloft_common::stamp::HybridClock;
+use hayloft_common::stamp::{HybridClock, RestoreMark};
 use hayloft_proto::message::table::ReadRow;
 use part_cache::PartCache;
 use std::sync::Arc;
@@ -86,8 +86,14 @@ impl Objects {
         Self { rows, blocks, ..self.clone() }
     }
 
+    /// The same operations, whose writes show that a restore has made them.
+    fn marked(&self, mark: RestoreMark) -> Self {
+        Self { rows: Arc::new(self.rows.marked(mark)), ..self.clone() }
+    }
+
     pub(crate) fn new_version(&self) -> VersionId {
-        VersionId(self.rows.env.random_bytes())
+        let id = VersionId(self.rows.env.random_bytes());
+        self.rows.clock.mark().map_or(id, |mark| id.with_restore_mark(mark))
     }
 
     /// A new version id: ordered by time if versioning is enabled, otherwise random.

@@ -32,8 +32,7 @@ pub(super) struct KeyVersions {
 impl KeyVersions {
     /// Consumes the next entry of a version listing, which has each key's versions newest first. When the entry starts
     /// a new key, returns the previous key, which is then complete.
-    fn observe(pending: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
-        let existed = entry.version.modified_ms <= at_ms;
+    fn observe(pending: &mut Option<Self>, entry: VersionEntry, existed: bool) -> Option<Self> {
         match pending {
             Some(pending) if pending.key == entry.key => {
                 if existed && pending.historical.is_none() {
@@ -50,7 +49,7 @@ impl KeyVersions {
 }
 
 impl Objects {
-    /// Reads a batch of keys, each with its latest version and its version at `at_ms`. Also returns the key to continue after, if there
+    /// Reads a batch of keys, each with its latest version and the newest that `existed`. Also returns the key to continue after, if there
     /// are more.
     pub(super) async fn keys_at(
         &self,
@@ -58,7 +57,7 @@ impl Objects {
         prefix: &str,
         mut start: VersionStart,
         last_key: Option<&str>,
-        at_ms: u64,
+        existed: &(dyn Fn(&ObjectVersion) -> bool + Sync),
     ) -> DomainResult<(Vec<KeyVersions>, Option<String>)> {
         let (mut keys, mut pending) = (Vec::new(), None);
         loop {
@@ -68,7 +67,8 @@ impl Objects {
             for listed in page.entries {
                 if let Listed::Entry(entry) = listed {
                     last = Some((entry.key.clone(), entry.name));
-                    keys.extend(KeyVersions::observe(&mut pending, entry, at_ms));
+                    let existed = existed(&entry.version);
+                    keys.extend(KeyVersions::observe(&mut pending, entry, existed));
                 }
             }
             match last.filter(|_| page.next.is_some()) {
@@ -129,7 +129,9 @@ impl Objects {
             return Ok(out);
         }
         'pages: loop {
-            let (keys, next) = self.keys_at(bucket, query.prefix(), start, None, at_ms).await?;
+            let (keys, next) = self
+                .keys_at(bucket, query.prefix(), start, None, &|version| version.modified_ms <= at_ms)
+                .await?;
             for KeyVersions { key, historical, .. } in keys {
                 let Some(historical) = historical.filter(|historical| !historical.version.is_marker()) else {
                     continue;

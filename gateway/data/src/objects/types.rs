@@ -12,8 +12,10 @@ use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{
     ChecksumKind, Encryption, Initiator, ObjectDetail, ObjectMetadata, ObjectVersion, StorageClass,
 };
+use hayloft_common::stamp::RestoreId;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::admin::RestoreAction;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -433,6 +435,14 @@ pub struct Restore {
     pub dry_run: bool,
     /// The key to continue after, from the previous batch's `next`.
     pub after: Option<String>,
+    /// Objects get their ACLs back.
+    pub with_access: bool,
+    /// The bucket's versions cover `at_ms`, so no object comes from a point.
+    pub versions_decide: bool,
+    /// The result as a whole is known to fit the quotas, so they do not limit its steps.
+    pub fits_quota: bool,
+    /// Undo this restore instead. `at_ms` and `exact` are then those of that restore.
+    pub undoes: Option<RestoreId>,
 }
 
 /// The result of one batch of a restore.
@@ -453,6 +463,16 @@ pub struct Restored {
     pub failed: Vec<(String, String)>,
     /// The deletion time of each object that stays deleted because it did not exist at the requested time.
     pub still_deleted_ms: Vec<u64>,
+    /// What the changes add to the number and the bytes that count for the quotas.
+    pub growth: [i64; 2],
+    /// Restored objects that had an ACL, and did not get it back.
+    pub without_acl: u64,
+    /// Objects that points have, and that the deciding versions lack.
+    pub only_in_points: u64,
+    /// Missing objects that are not restored, because they were deleted before the requested time.
+    pub deleted_earlier: u64,
+    /// The number and the bytes of the missing objects that are restored, by the day of their deletion and by folder.
+    pub groups: BTreeMap<(u64, String), (u64, u64)>,
     /// Set if more keys remain: the key to continue after.
     pub next: Option<String>,
 }

@@ -1,22 +1,29 @@
 //! Finds a bucket in recovery points, and creates a deleted one again.
 
+use super::access::denials;
 use super::{Past, PastBucket};
-use crate::control::types::{Bucket, NewBucket, bucket_name};
+use crate::control::cached_settings::Settings;
+use crate::control::types::{Bucket, NewBucket, VersioningMode, bucket_name};
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::boxed;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::number::{LIFECYCLE_LEASE, ORIGIN, SNAPSHOTS, TRANSITION_MINIMUM};
+use hayloft_common::schema::setting::number::{
+    ACL, LIFECYCLE_LEASE, NOTIFICATION, ORIGIN, OWNERSHIP, POLICY, PUBLIC_ACCESS, REPLICATION, SNAPSHOTS,
+    TRANSITION_MINIMUM, VERSIONING, WEBSITE,
+};
 use hayloft_common::schema::setting::{SETTINGS, Snapshots};
 use hayloft_common::schema::{AliasRow, BucketRow, Row, SettingsRow, control_partition_key};
+use std::collections::BTreeSet;
 
 impl Past {
-    async fn control_row<R: Row>(&self, sort_key: &[u8]) -> DomainResult<Option<R>> {
+    pub(super) async fn control_row<R: Row>(&self, sort_key: &[u8]) -> DomainResult<Option<R>> {
         let row: Option<R> =
             self.objects.rows.read(control_partition_key(R::TABLE), sort_key.to_vec()).await?;
         Ok(row.filter(R::is_live))
     }
 
-    fn view(&self, mut row: BucketRow) -> Option<PastBucket> {
+    /// A bucket that exists, as the points have it.
+    pub fn view(&self, mut row: BucketRow) -> Option<PastBucket> {
         let (name, taken_ms) = (bucket_name(&row), self.points.newest_ms()?);
         row.monotonic_reads.value = false;
         Some(PastBucket { objects: self.objects.clone(), bucket: Bucket { name, row }, taken_ms })
@@ -62,16 +69,38 @@ impl Past {
         }
     }
 
+    /// Whether the versions of a bucket cover `at_ms`: its versioning was enabled then.
+    #[boxed]
+    pub async fn is_versioned_at(&self, bucket: BucketId, at_ms: u64) -> DomainResult<bool> {
+        let is_enabled = |row: SettingsRow| {
+            Settings::from(row).versioning_mode().is_ok_and(|mode| mode == VersioningMode::Enabled)
+        };
+        let present = self.control.settings(bucket).await?.row.clone();
+        let is_old_enough =
+            present.documents.get(&VERSIONING).is_some_and(|it| it.stamp.micros / 1000 <= at_ms);
+        Ok(if is_old_enough {
+            is_enabled(present)
+        } else {
+            self.points.newest_ms().is_some() && is_enabled(self.settings_of(bucket).await?)
+        })
+    }
+
+    /// As [`Past::recreate_after`], if these are the last points that have the bucket.
+    pub async fn recreate(&self, former: BucketId) -> DomainResult<Bucket> {
+        self.recreate_after(former, self).await
+    }
+
     /// Creates a deleted bucket again under a new ID. It gets its names last, so that no client finds it without its policy.
     ///
-    /// Keys get the rights that they had at its deletion, so that a right which was revoked after the point stays revoked.
+    /// What was revoked after the point stays revoked. Keys get the rights that they had at its deletion, no setting grants access, and the
+    /// settings that restrict it come from `last`, the last points that have the bucket.
     #[boxed]
-    pub async fn recreate(&self, former: BucketId) -> DomainResult<Bucket> {
+    pub async fn recreate_after(&self, former: BucketId, last: &Self) -> DomainResult<Bucket> {
         let row: BucketRow = self
             .control_row(&former.0)
             .await?
             .ok_or_else(|| DomainError::NoSuchBucket { name: former.to_string() })?;
-        let settings: SettingsRow = self.control_row(&former.0).await?.unwrap_or_default();
+        let (settings, last) = (self.settings_of(former).await?, last.settings_of(former).await?);
         let (control, keys) = (&self.control, self.control.list_keys().await?);
         let id = control
             .create_bucket(NewBucket { index_shards: Some(row.index_shards), ..NewBucket::default() })
@@ -80,8 +109,9 @@ impl Past {
         control.set_quotas(id, row.quotas.value).await?;
         control.set_monotonic_reads(id, row.monotonic_reads.value).await?;
         // In this order, versioning precedes the settings that need it.
-        for &number in settings.documents.keys() {
-            if let Some(document) = document_to_restore(&settings, number) {
+        for number in settings.documents.keys().chain(last.documents.keys()).copied().collect::<BTreeSet<_>>()
+        {
+            if let Some(document) = document_to_restore(&settings, &last, number) {
                 let name = SETTINGS
                     .iter()
                     .find(|kind| kind.number == number)
@@ -112,7 +142,7 @@ impl Past {
         Ok(Bucket { name: bucket_name(&row), row })
     }
 
-    fn warn_if_refused(&self, what: &str, result: DomainResult<()>) -> DomainResult<()> {
+    pub(super) fn warn_if_refused(&self, what: &str, result: DomainResult<()>) -> DomainResult<()> {
         match result {
             Err(error) if !error.is_retryable() => {
                 self.points.warn(format!("{what} was not restored: {error}."));
@@ -124,10 +154,16 @@ impl Past {
 }
 
 /// Leaves out the records of background jobs, a migration, and snapshots, whose versions are gone.
-fn document_to_restore(settings: &SettingsRow, number: u16) -> Option<Vec<u8>> {
-    let document = settings.document(number)?;
+fn document_to_restore(settings: &SettingsRow, last: &SettingsRow, number: u16) -> Option<Vec<u8>> {
+    if number == POLICY {
+        return denials(last);
+    }
+    let document =
+        if [PUBLIC_ACCESS, OWNERSHIP].contains(&number) { last } else { settings }.document(number)?;
     match number {
-        ORIGIN => None,
+        ORIGIN | ACL | WEBSITE => None,
+        // These send data elsewhere, so one that was changed later counts as revoked.
+        NOTIFICATION | REPLICATION if last.document(number) != Some(document) => None,
         SNAPSHOTS => {
             serde_json::to_vec(&Snapshots { snapshots: Vec::new(), ..serde_json::from_slice(document).ok()? })
                 .ok()

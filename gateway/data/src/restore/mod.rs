@@ -1,19 +1,25 @@
 //! Browses and restores buckets as recovery points have them (`common/docs/restore.md`). The rules for objects are in `objects::restore`.
 
+mod access;
 mod browse;
 mod bucket;
+mod deleted;
 mod items;
+mod missing;
 
 pub use crate::objects::restore::{Job, PastBucket};
+pub use deleted::{FormerBucket, Loss, Searched};
+pub use missing::Search;
 
 use crate::control::Control;
-use crate::error::DomainResult;
-use crate::items::Items;
+use crate::control::types::Bucket;
+use crate::error::{DomainError, DomainResult};
 use crate::objects::Objects;
 use crate::objects::types::{Restore, Restored};
 use crate::overlay::Overlay;
 use crate::store::points::Points;
 use crate::store::read_only::ReadOnlyStore;
+use futures::FutureExt as _;
 use hayloft_common::boxed;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -26,27 +32,37 @@ pub struct Past {
     present: Objects,
     overlay: Overlay,
     control: Arc<Control>,
-    items: Arc<Items>,
 }
 
 /// Where a restore continues.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Position {
-    Objects { after: Option<String> },
-    Items { partition_key: String, sort_key: String },
+    Objects {
+        after: Option<String>,
+    },
+    Items {
+        partition_key: String,
+        sort_key: String,
+    },
+    /// In the nth query of a [`Search`].
+    Deleted {
+        query: usize,
+        from: Vec<u8>,
+    },
 }
 
 impl Past {
-    pub(crate) fn new(
-        points: Points,
-        present: Objects,
-        overlay: Overlay,
-        control: Arc<Control>,
-        items: Arc<Items>,
-    ) -> Self {
+    pub(crate) fn new(points: Points, present: Objects, overlay: Overlay, control: Arc<Control>) -> Self {
         let points = Arc::new(points);
         let store = ReadOnlyStore { source: points.clone(), quorum_store: present.rows.store.clone() };
-        Self { points, objects: present.over(Arc::new(store)), present, overlay, control, items }
+        Self { points, objects: present.over(Arc::new(store)), present, overlay, control }
+    }
+
+    /// Fails unless the quotas of `bucket` allow the [growth](Restored::growth) of a whole restore.
+    #[boxed]
+    pub async fn check_quota(&self, bucket: &Bucket, [objects, bytes]: [i64; 2]) -> DomainResult<()> {
+        let added = [objects.max(0), bytes.max(0), 0];
+        self.control.admit(bucket, added, || async move { Ok(added) }.boxed()).await.map(drop)
     }
 
     /// Restores one batch of objects or of K2V items, and returns where to continue.
@@ -63,6 +79,9 @@ impl Past {
             Position::Objects { after } => after.clone(),
             Position::Items { partition_key, sort_key } => {
                 return self.restore_items(job, partition_key, sort_key).await;
+            }
+            Position::Deleted { .. } => {
+                return Err(DomainError::invalid_argument("the cursor belongs to another restore"));
             }
         };
         let restore = &Restore { after, ..job.restore.clone() };

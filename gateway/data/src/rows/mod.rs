@@ -25,14 +25,15 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::limits::MAX_INDEX_SHARDS;
-use hayloft_common::planted::PlantedBugs;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::Row;
-use hayloft_common::stamp::HybridClock;
+use hayloft_common::stamp::{HybridClock, RestoreMark};
 use row_locks::RowLocks;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Access to the rows of all tables. A gateway has one instance.
+#[derive(Clone)]
 pub(crate) struct Rows {
     pub(crate) env: Env,
     pub(crate) store: Arc<dyn Store>,
@@ -49,6 +50,14 @@ impl Rows {
         let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
         let feed = Arc::new(Feed::new(env.clone(), store.clone(), planted));
         Self { env, store, clock, feed, repairs, row_locks: Arc::default(), planted }
+    }
+
+    pub(crate) fn marked(&self, mark: RestoreMark) -> Self {
+        Self { clock: self.clock.with_mark(mark), ..self.clone() }
+    }
+
+    pub(crate) fn has_bug(&self, bug: PlantedBug) -> bool {
+        self.planted.has(bug)
     }
 }
 

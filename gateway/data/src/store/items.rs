@@ -6,6 +6,7 @@ use crate::error::DomainError;
 use async_trait::async_trait;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
+use hayloft_common::schema::K2vItemRow;
 use hayloft_proto::quorum::k2v::{
     IndexPage, IndexQuery, Insert, K2v, K2vCounts, K2vError, RangeChanges, RangePage, RangeQuery,
 };
@@ -29,6 +30,12 @@ impl From<K2vError> for DomainError {
 #[async_trait]
 pub trait K2vStore: Send + Sync + 'static {
     async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError>;
+
+    /// Writes changes whose dots the caller has assigned. Returns the indexes of those that would make their items too large.
+    async fn write(&self, changes: &[K2vItemRow]) -> Result<Vec<usize>, K2vError> {
+        let _ = changes;
+        Err(K2vError::Damaged("this store cannot restore K2V items".to_owned()))
+    }
 
     /// Returns items in the order of `sort_keys`, with `None` for one never written or garbage collected. A large result is truncated, but has
     /// at least one entry.
@@ -78,6 +85,10 @@ pub trait K2vStore: Send + Sync + 'static {
 impl K2vStore for K2v {
     async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
         self.insert(bucket, items).await
+    }
+
+    async fn write(&self, changes: &[K2vItemRow]) -> Result<Vec<usize>, K2vError> {
+        self.write(changes).await
     }
 
     async fn read(

@@ -3,6 +3,10 @@
 //! Each node takes its points at its own times, and any of them may lack acknowledged writes. A partition is therefore read from a read
 //! quorum of the newest points that have it, and the replies are merged as usual.
 
+mod deleted;
+
+pub(crate) use deleted::{Deletion, DeletionPage};
+
 use super::StoreError;
 use super::error::to_store_error;
 use super::read_only::Source;
@@ -62,14 +66,25 @@ pub struct Findings {
 }
 
 /// The newest point of each node up to some time.
+#[derive(Clone)]
 pub struct Points {
     cluster: Arc<Cluster>,
-    listed: BTreeMap<NodeId, RecoveryStatus>,
+    listed: Arc<BTreeMap<NodeId, RecoveryStatus>>,
     /// Newest first.
-    chosen: Vec<Chosen>,
+    chosen: Arc<[Chosen]>,
+    /// Rows come from this point alone.
+    only: Option<NodePoint>,
     /// Replaces the cluster's present keys.
     keys: Option<Arc<Keys>>,
-    findings: Mutex<Findings>,
+    findings: Arc<Mutex<Findings>>,
+}
+
+/// One point of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NodePoint {
+    pub(crate) taken_ms: u64,
+    node: NodeId,
+    id: u64,
 }
 
 pub(super) fn describe_node(cluster: &Cluster, node: NodeId) -> String {
@@ -77,6 +92,10 @@ pub(super) fn describe_node(cluster: &Cluster, node: NodeId) -> String {
         Some(zone) => format!("node {} in {zone}", node.short()),
         None => format!("node {}", node.short()),
     }
+}
+
+fn not_used(cluster: &Cluster, node: NodeId, reason: &dyn std::fmt::Display) -> String {
+    format!("The points of {} are not used: {reason}.", describe_node(cluster, node))
 }
 
 impl Points {
@@ -116,27 +135,47 @@ impl Points {
             };
             let coverage = cluster.request(node, &ReadPointCoverage { point: id }, CALL_DEADLINE).await?;
             let takes_points = status.is_enabled && !status.is_frozen && status.errors.is_empty();
-            let is_recent_by_uptime = takes_points && status.recent_points().any(|point| point.id == id);
+            let is_recent_by_uptime =
+                takes_points && status.points.iter().any(|point| point.id == id && status.is_recent(point));
             let chosen =
                 Chosen { node, id, taken_ms, is_recent_by_uptime, interval_ms: status.interval_ms, coverage };
             Ok::<_, RpcError>((status, Some(chosen)))
         };
         let replies = join_all(nodes.iter().copied().zip(lists).map(ask)).await;
-        let (listed, chosen, findings) = Default::default();
-        let mut points =
-            Self { cluster: cluster.clone(), listed, chosen, keys: keys.map(Arc::new), findings };
+        let (mut listed, mut chosen, mut findings) = (BTreeMap::new(), Vec::new(), Findings::default());
         for (node, reply) in nodes.into_iter().zip(replies) {
             match reply {
-                Ok((status, chosen)) => {
-                    points.listed.insert(node, status);
-                    points.chosen.extend(chosen);
+                Ok((status, point)) => {
+                    listed.insert(node, status);
+                    chosen.extend(point);
                 }
-                Err(error) => points
-                    .warn(format!("The points of {} are not used: {error}.", describe_node(cluster, node))),
+                Err(error) => _ = findings.warnings.insert(not_used(cluster, node, &error)),
             }
         }
-        points.chosen.sort_by_key(|point| Reverse(point.taken_ms));
-        points
+        chosen.sort_by_key(|point| Reverse(point.taken_ms));
+        Self {
+            cluster: cluster.clone(),
+            listed: listed.into(),
+            chosen: chosen.into(),
+            only: None,
+            keys: keys.map(Arc::new),
+            findings: Arc::new(findings.into()),
+        }
+    }
+
+    /// Reads rows from `point` alone.
+    pub(crate) fn only(&self, point: NodePoint) -> Self {
+        Self { only: Some(point), ..self.clone() }
+    }
+
+    /// Whether `point` is not older than the one that was chosen for its node.
+    pub(crate) fn reaches(&self, point: NodePoint) -> bool {
+        self.chosen.iter().any(|chosen| chosen.node == point.node && chosen.taken_ms <= point.taken_ms)
+    }
+
+    /// The longest interval between the daily points of any node.
+    pub fn interval_ms(&self) -> u64 {
+        self.listed.values().map(|status| status.interval_ms).max().unwrap_or(0)
     }
 
     pub fn ids(&self) -> Vec<u64> {
@@ -145,15 +184,15 @@ impl Points {
 
     /// `None` if no point was chosen.
     pub fn newest_ms(&self) -> Option<u64> {
-        self.chosen.first().map(|point| point.taken_ms)
+        self.only.map(|point| point.taken_ms).or(self.chosen.first().map(|point| point.taken_ms))
     }
 
-    /// The times of all points, chosen or not, oldest first.
+    /// The times of all points but the hourly ones, chosen or not, oldest first.
     pub fn times(&self) -> Vec<u64> {
         let all = self
             .listed
             .iter()
-            .flat_map(|(node, status)| status.points.iter().map(|point| (point.taken_ms, *node)));
+            .flat_map(|(node, status)| status.lasting_points().map(|point| (point.taken_ms, *node)));
         distinct_times(all.collect())
     }
 
@@ -218,6 +257,9 @@ impl Points {
         M: Message + Clone,
         AtPoint<M>: Message<Reply = M::Reply>,
     {
+        if let Some(point) = self.only {
+            return Ok(vec![self.call(point.node, point.id, read).await?]);
+        }
         let copies = self.cluster.layout().current.parameters.replication_factor;
         let quorum = read_quorum(ConsistencyMode::Consistent, copies);
         let (mut untried, mut replies) = (self.recent(&placement), Vec::new());
@@ -264,7 +306,7 @@ impl Points {
         let (layout, newest_ms) = (self.cluster.layout(), self.newest_ms().unwrap_or(0));
         let (partition, former) = (layout.partition_of(&placement), self.former_replicas(&placement));
         let mut points = BTreeSet::new();
-        for (node, status) in &self.listed {
+        for (node, status) in self.listed.iter() {
             if layout.holds(*node, partition) || former.contains(node) {
                 points.extend(
                     status.points.iter().map(|point| (point.taken_ms.abs_diff(newest_ms), *node, point.id)),

@@ -74,6 +74,16 @@ const PAST_FOLDER: &[Parameter] = &[
     optional("prefix", "string", "The folder, with its final slash."),
     optional("after", "string", "The `next` of the previous response."),
 ];
+const DELETED: &[Parameter] = &[
+    optional(
+        "bucket",
+        "string",
+        "The name or ID of a bucket, which may have been deleted. Without it, the deleted buckets are listed.",
+    ),
+    optional("prefix", "string", "The folder, with its final slash."),
+    optional("since", "string", "A date or an age. Leaves out earlier deletions."),
+    optional("after", "string", "The `next` of the previous response."),
+];
 const TARGET: Parameter = required("name", "The target's name.");
 const FORCE: Parameter =
     optional("force", "boolean", "Proceed although buckets use the target. Their deliveries then fail.");
@@ -293,6 +303,7 @@ impl Operation {
                 OBJECTS.op::<api::InspectedObject>("Show how an object is stored").query(&[BUCKET_ID, KEY])
             }
             E::ReadRecoveryPoint => OBJECTS.op::<api::PastFolder>("List a folder as recovery points have it").query(PAST_FOLDER),
+            E::ListDeletedObjects => OBJECTS.op::<api::RecentlyDeleted>("List the deleted buckets, or the missing objects of a folder").query(DELETED),
             E::RestoreObjects => OBJECTS
                 .op::<api::RestoredObjects>("Restore objects to an earlier point in time")
                 .body::<api::RestoreObjects>(),

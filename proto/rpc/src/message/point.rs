@@ -8,7 +8,10 @@ use super::recovery::RecoveryPoint;
 use super::table::{ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
+use hayloft_common::schema::TableId;
+use hayloft_common::stamp::RestoreId;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 /// A read of one point. The rows arrive sealed: their keys may have been retired since, which is no fault of the node.
 ///
@@ -51,6 +54,52 @@ pub enum EnsurePoint {
     BeforeBucketDeletion {
         unchanged_ms: u64,
     },
+    /// As `BeforeRestore`, but the point gets the ID [`point_before`], so that the restore's undo finds it. Nodes before 0.6 cannot decode this.
+    Before(RestoreId),
+}
+
+/// The ID of every node's point before a restore.
+pub fn point_before(restore: RestoreId) -> u64 {
+    Trigger::Restore.point_id(restore.number() << Trigger::RANDOM_BITS)
+}
+
+/// Finds the rows that some point or version has, and that the node's database no longer has. Nodes before 0.6 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindDeleted {
+    pub table: TableId,
+    /// In ascending order.
+    pub partitions: Vec<Partition>,
+    /// The beginnings of the rows' partition keys and sort keys.
+    pub partition_prefix: ByteBuf,
+    pub sort_prefix: ByteBuf,
+    /// The first [`DeletedRow::position`].
+    pub from: ByteBuf,
+    /// Leaves out earlier deletions.
+    pub since_ms: u64,
+    /// Also finds the objects that were overwritten.
+    pub with_replaced: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindDeletedReply {
+    pub rows: Vec<DeletedRow>,
+    /// The position at which the next page starts. `None` on the last page.
+    pub next: Option<ByteBuf>,
+    /// Parts of the points could not be read, and were skipped.
+    pub is_damaged: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedRow {
+    /// The row's key in the database, which is the same on all nodes.
+    pub position: ByteBuf,
+    /// The row's last live state, without its detail. It is sealed, as in [`AtPoint`].
+    pub row: ByteBuf,
+    /// The newest point that has that state. `None` if the bucket still has it as a version.
+    pub point: Option<u64>,
+    /// The time of the deletion. If its tombstone was collected before the next point, it is the time of that point.
+    pub deleted_ms: u64,
+    pub is_replaced: bool,
 }
 
 message!(ReadPointCoverage => PointCoverage, 93, Small, epoch: false, from: Gateways);
@@ -59,6 +108,7 @@ message!(ReadPointRange => ReadRangeReply, 95, Small, epoch: false, from: Gatewa
 message!(ListPointKeys => ListKeysReply, 96, Small, epoch: false, from: Gateways);
 message!(ReadPointK2vIndex => ReadK2vIndexReply, 97, Small, epoch: false, from: Gateways);
 message!(GetRetainedBlock => (), 98, Bulk, epoch: false, from: Gateways);
+message!(FindDeleted => FindDeletedReply, 241, Small, epoch: false, from: Gateways);
 message!(EnsurePoint => RecoveryPoint, 99, Small, epoch: false, from: Gateways);
 
 /// Why a node took a point by itself before a command. It is stored in the top bits of the point's ID, so that it survives the loss of the

@@ -25,8 +25,11 @@ pub struct RecoveryPoint {
     pub is_daily: bool,
     /// The point's age for expiry, in node uptime. A point starts to age when the next daily point is taken, and this is `None` until then.
     pub aged_ms: Option<u64>,
-    /// The bytes of deleted blocks that this point needs and no later point does.
+    /// The bytes of deleted blocks that this point needs and no later point does. A block counts for an hourly point only if no other kind needs it.
     pub retained_bytes: u64,
+    /// An hourly point starts to age with the next point of any kind, and lasts [`RecoveryStatus::retention_of`] from then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hourly: bool,
 }
 
 /// The metadata mirror and the recovery points of one node.
@@ -55,9 +58,22 @@ pub struct RecoveryStatus {
 }
 
 impl RecoveryStatus {
-    /// The points of this interval and the previous one, so that a deletion just before a daily point is still reported for a day.
+    /// The points without the hourly ones. Figures about deletions use these, so that data which lives for a few hours does not count.
+    pub fn lasting_points(&self) -> impl DoubleEndedIterator<Item = &RecoveryPoint> {
+        self.points.iter().filter(|point| !point.is_hourly)
+    }
+
+    /// The lasting points of this interval and the previous one, so that a deletion just before a daily point is still reported for a day.
     pub fn recent_points(&self) -> impl Iterator<Item = &RecoveryPoint> {
-        self.points.iter().filter(|point| point.aged_ms.is_none_or(|aged| aged < self.interval_ms))
+        self.lasting_points().filter(|point| self.is_recent(point))
+    }
+
+    pub fn is_recent(&self, point: &RecoveryPoint) -> bool {
+        point.aged_ms.is_none_or(|aged| aged < self.interval_ms)
+    }
+
+    pub fn retention_of(&self, point: &RecoveryPoint) -> u64 {
+        if point.is_hourly { self.interval_ms.min(self.retention_ms) } else { self.retention_ms }
     }
 
     /// Ages are counted up to the wall-clock time `now_ms`.
@@ -66,9 +82,9 @@ impl RecoveryStatus {
         RecoverySummary {
             is_enabled: self.is_enabled,
             is_frozen: self.is_frozen,
-            point_count: self.points.len(),
-            oldest_secs_ago: self.points.first().map(age),
-            newest_secs_ago: self.points.last().map(age),
+            point_count: self.lasting_points().count(),
+            oldest_secs_ago: self.lasting_points().next().map(age),
+            newest_secs_ago: self.lasting_points().next_back().map(age),
             next_in_secs: self.next_point_in_ms.map(|ms| ms.div_ceil(1000)),
             retained_bytes: self.retained_bytes,
             recently_retained_bytes: self
@@ -78,6 +94,10 @@ impl RecoveryStatus {
             mirror_bytes: self.mirror_bytes,
             mirror_lag_secs: self.mirror_lag_ms / 1000,
             mirror_error: self.errors.first().cloned(),
+            hourly: HourlyPoints {
+                count: self.points.len() - self.lasting_points().count(),
+                is_paused: false,
+            },
         }
     }
 }
@@ -89,6 +109,7 @@ pub struct RecoverySummary {
     pub is_enabled: bool,
     /// The node was removed from the roster or the layout, so it neither takes nor expires points.
     pub is_frozen: bool,
+    /// Like the ages, it leaves out the hourly points.
     pub point_count: usize,
     pub oldest_secs_ago: Option<u64>,
     pub newest_secs_ago: Option<u64>,
@@ -104,6 +125,22 @@ pub struct RecoverySummary {
     pub mirror_lag_secs: u64,
     /// Why the last update of the mirror failed on some disk.
     pub mirror_error: Option<String>,
+    #[serde(default, skip_serializing_if = "HourlyPoints::is_empty")]
+    pub hourly: HourlyPoints,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HourlyPoints {
+    pub count: usize,
+    /// The node takes none, because it is low on space. Only the cluster's health reports this.
+    pub is_paused: bool,
+}
+
+impl HourlyPoints {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Lists the node's points. Nodes up to 0.3 know none of the messages in this module.

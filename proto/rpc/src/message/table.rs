@@ -254,6 +254,17 @@ pub struct CountLockedReply {
     pub has_compliance: bool,
 }
 
+/// Counts the current objects under each prefix in an index shard. Nodes before 0.6 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountKeys {
+    #[serde(with = "serde_bytes")]
+    pub partition_key: Vec<u8>,
+    pub prefixes: Vec<String>,
+}
+
+/// The most rows that one [`CountKeys`] scans. Its reply leaves out the prefixes that it has not finished by then.
+pub const MAX_COUNTED: usize = 1 << 20;
+
 /// The counters of one index shard of a bucket (its partition key in the object table).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCounters {
@@ -332,4 +343,5 @@ message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: ope
 message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range);
 message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list);
 message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);
+message!(CountKeys => Vec<u64>, 242, Small, epoch: true, from: Gateways);
 message!(CountLocked => CountLockedReply, 121, Small, epoch: true, from: Gateways);

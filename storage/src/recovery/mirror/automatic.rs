@@ -7,8 +7,9 @@ use crate::recovery::disk_task::DiskTask;
 use crate::recovery::error::RecoveryError;
 use crate::recovery::schedule::Point;
 use crate::tables::read::has_client_data;
-use hayloft_proto_rpc::message::point::{EnsurePoint, Trigger};
+use hayloft_proto_rpc::message::point::{EnsurePoint, Trigger, point_before};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The first point follows the first data after this fraction of the interval, and at most after `MAX_FIRST_DELAY_MS`.
 const FIRST_DELAY_DIVISOR: u64 = 32;
@@ -28,7 +29,7 @@ impl Mirror {
             && self.blocking(operation, |mirror| has_client_data(&*mirror.engine)).await?
         {
             let mut inner = self.inner.lock();
-            inner.awaits_first_data = false;
+            (inner.awaits_first_data, inner.retry_daily_at) = (false, Duration::ZERO);
             inner
                 .schedule
                 .hasten(MAX_FIRST_DELAY_MS.min(self.interval_ms / FIRST_DELAY_DIVISOR), self.interval_ms);
@@ -40,16 +41,23 @@ impl Mirror {
     pub(crate) async fn ensure_point(self: &Arc<Self>, request: EnsurePoint) -> Result<u64, RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
         let (trigger, limit, max_age_ms) = match request {
-            EnsurePoint::BeforeRestore => (Trigger::Restore, MAX_BEFORE_RESTORES, 0),
+            EnsurePoint::BeforeRestore | EnsurePoint::Before(_) => (Trigger::Restore, MAX_BEFORE_RESTORES, 0),
             EnsurePoint::BeforeBucketDeletion { unchanged_ms } => {
                 (Trigger::BucketDeletion, MAX_BEFORE_DELETIONS, unchanged_ms)
             }
         };
-        if let Some(id) = self.reusable_point(&self.inner.lock(), max_age_ms) {
-            return Ok(id);
+        let schedule = self.inner.lock().schedule.clone();
+        let id = match request {
+            EnsurePoint::Before(restore) => point_before(restore),
+            _ => match self.reusable_point(&self.inner.lock(), max_age_ms) {
+                Some(id) => return Ok(id),
+                None => trigger.point_id(self.node.env.random_u64()),
+            },
+        };
+        if schedule.has_listed(id) {
+            return self.check_written(id).map(|()| id);
         }
         self.check_takes_points()?;
-        let schedule = self.inner.lock().schedule.clone();
         let is_counted = |point: &&Point| Trigger::of(point.id) == Some(trigger) && !point.is_aging();
         if schedule.points.iter().filter(is_counted).count() >= limit {
             return Err(RecoveryError::TooManyAutomaticPoints(limit));
@@ -59,13 +67,13 @@ impl Mirror {
         if trigger == Trigger::BucketDeletion && is_freeing || self.node.rows.metadata_space.is_exhausted() {
             return Err(RecoveryError::FreeingSpace);
         }
-        let id = self.write(&operation, StateKind::AutomaticPoint(trigger)).await?;
+        self.write(&operation, StateKind::AutomaticPoint(id)).await?;
         self.check_written(id).map(|()| id)
     }
 
-    /// The newest point, if it is younger than `max_age_ms` or nothing has changed since.
+    /// The newest point that lasts, if it is younger than `max_age_ms` or nothing has changed since.
     fn reusable_point(&self, inner: &Inner, max_age_ms: u64) -> Option<u64> {
-        let point = inner.schedule.points.last()?;
+        let point = inner.schedule.points.iter().rfind(|point| !point.is_hourly)?;
         let is_intact =
             !inner.copies_of(point.id).is_empty() && !inner.incidents.damaged_points.contains(&point.id);
         let is_current = !inner.is_first_state

@@ -7,9 +7,55 @@ use crate::meta::Space;
 use crate::recovery::incidents::Incidents;
 use hayloft_common::hash::Hash;
 use hayloft_proto_rpc::message::evidence::{Evidence, Restore};
+use hayloft_proto_rpc::message::recovery::{RecoveryStatus, RecoverySummary};
 use std::collections::BTreeMap;
 
 impl Mirror {
+    /// The status of the mirror and its recovery points. Does no I/O.
+    pub fn status(&self) -> RecoveryStatus {
+        let (inner, env) = (self.inner.lock(), &self.node.env);
+        let (is_enabled, is_frozen) = (self.is_enabled(&inner.schedule), self.is_frozen());
+        let will_take_point =
+            is_enabled && !is_frozen && (inner.needs_daily_point() || self.engine.has_changes());
+        let behind_since = inner.unwritten.map(|(since, _)| since).or(inner.changed_at);
+        RecoveryStatus {
+            is_enabled,
+            is_frozen: is_frozen && !inner.schedule.points.is_empty(),
+            interval_ms: self.interval_ms,
+            retention_ms: self.retention_ms,
+            next_point_in_ms: will_take_point.then(|| {
+                let postponed = inner.retry_daily_at.saturating_sub(env.now()).as_millis() as u64;
+                inner.schedule.next_daily_in_ms(env.wall_millis(), self.interval_ms).max(postponed)
+            }),
+            points: inner.schedule.list(),
+            retained_bytes: self.node.blocks.store.retained_bytes(),
+            mirror_bytes: inner.catalogs().flat_map(|catalog| catalog.run_sizes().into_values()).sum(),
+            mirror_lag_ms: behind_since.map_or(0, |since| env.now().saturating_sub(since).as_millis() as u64),
+            errors: inner.errors(),
+            damaged_points: inner.incidents.damaged_points.iter().copied().collect(),
+        }
+    }
+
+    /// As [`Mirror::status`], without the points that are only on offline disks. Such points are unreadable, but can still be released.
+    pub fn readable_status(&self) -> RecoveryStatus {
+        let (mut status, readable) = (self.status(), self.node.blocks.store.readable_disks());
+        let inner = self.inner.lock();
+        status.points.retain(|point| {
+            let mut disks = readable.iter().filter_map(|id| inner.disks.get(id));
+            disks.any(|disk| {
+                disk.is_loading() || disk.copy().is_some_and(|copy| copy.catalog().state(point.id).is_some())
+            })
+        });
+        status
+    }
+
+    pub(crate) fn summary(&self) -> RecoverySummary {
+        let mut summary = self.readable_status().summary(self.node.env.wall_millis());
+        summary.hourly.is_paused =
+            summary.is_enabled && summary.point_count > 0 && !self.is_frozen() && self.is_low_on_space();
+        summary
+    }
+
     pub(crate) fn history(&self) -> History {
         self.inner.lock().history.clone()
     }

@@ -60,7 +60,7 @@ impl Worker<Background> for RetainedBlocks {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let inputs = (node.blocks.store.retained_changes(), background.recovery.point_ids());
+        let inputs = (node.blocks.store.retained_changes(), background.recovery.saved_point_ids());
         if node.rows.plane().is_err()
             || !node.blocks.store.is_counted()
             || self.finished.lock().as_ref() == Some(&inputs)

@@ -16,6 +16,7 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, Item, MAX_TIME, WriterId, WriterState};
+use hayloft_common::stamp::RestoreMark;
 use hayloft_common::times::MESSAGE_LIFETIME;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -69,6 +70,8 @@ struct State {
     writer: WriterId,
     /// The time of the latest dot, of any writer.
     last: u64,
+    /// The time of this writer's latest dot in the items that `recent` no longer has.
+    forgotten: u64,
     recent: BTreeMap<Key, Recent>,
     /// When each dot was assigned, oldest first. It includes dots that are no longer their item's latest.
     assigned: VecDeque<(Duration, Key, u64)>,
@@ -76,16 +79,20 @@ struct State {
     retained_bytes: usize,
 }
 
+fn new_writer(env: &Env) -> WriterId {
+    WriterId(RestoreMark::avoid(env.random_u64()))
+}
+
 impl Dots {
     pub(super) fn new(env: Env) -> Self {
-        let state = Mutex::new(State::new(WriterId(env.random_u64())));
+        let state = Mutex::new(State::new(new_writer(&env)));
         Self { env, state }
     }
 
     /// Assigns a dot, and returns the write with the earlier values that must accompany it. `None` if the token allows no later dot.
     pub(super) fn write(&self, key: Key, seen: &Context, value: Option<Bytes>) -> Option<Item> {
         let (now, wall) = (self.env.now(), self.env.wall_millis());
-        self.state.lock().write(now, wall, || WriterId(self.env.random_u64()), key, seen, value)
+        self.state.lock().write(now, wall, || new_writer(&self.env), key, seen, value)
     }
 
     /// Records that a write was refused, so that it is not sent again with later ones.
@@ -101,7 +108,14 @@ impl Dots {
 
 impl State {
     fn new(writer: WriterId) -> Self {
-        Self { writer, last: 0, recent: BTreeMap::new(), assigned: VecDeque::new(), retained_bytes: 0 }
+        Self {
+            writer,
+            last: 0,
+            forgotten: 0,
+            recent: BTreeMap::new(),
+            assigned: VecDeque::new(),
+            retained_bytes: 0,
+        }
     }
 
     fn write(
@@ -115,11 +129,16 @@ impl State {
     ) -> Option<Item> {
         self.expire(now);
         // A token with a time that this writer has not reached is forged.
-        if self.recent.len() >= MAX_RECENT || seen.get(self.writer) > self.last {
+        let is_forged = seen.get(self.writer) > self.last;
+        // After a clock was set back, only a new writer can return to the true time.
+        let is_ahead = self.forgotten > wall_millis.saturating_add(RETENTION.as_millis() as u64);
+        if self.recent.len() >= MAX_RECENT || is_forged || is_ahead {
             *self = Self { last: self.last, ..Self::new(random()) };
         }
-        // Times only have to increase. They follow the wall clock to be readable, so a wrong clock is harmless.
-        let time = wall_millis.min(MAX_TIME / 2).max(self.last + 1);
+        // Times only have to increase within an item, so a wrong clock is harmless. Restores read them as dates, so writes of other items must not
+        // push them ahead of the clock.
+        let earlier = self.recent.get(&key).map_or(0, |recent| recent.latest).max(self.forgotten);
+        let time = wall_millis.min(MAX_TIME / 2).max(earlier.max(seen.get(self.writer)) + 1);
         let unseen = self.recent.get(&key).filter(|recent| seen.get(self.writer) < recent.latest);
         let (writer, mut item) = match unseen.map(|recent| &recent.values) {
             None => (self.writer, Item::new()),
@@ -132,7 +151,7 @@ impl State {
         if !item.insert(writer, time, seen, value) {
             return None;
         }
-        self.last = time;
+        self.last = self.last.max(time);
         if writer == self.writer {
             self.record(now, key, time, &item);
         }
@@ -164,6 +183,7 @@ impl State {
                 && let Some(expired) = self.recent.remove(&key)
             {
                 self.retained_bytes -= expired.bytes();
+                self.forgotten = self.forgotten.max(latest);
             }
         }
     }
@@ -226,6 +246,21 @@ mod tests {
             (gateway.state.retained_bytes, gateway.state.recent.len(), gateway.state.assigned.len()),
             (0, 0, 0)
         );
+    }
+
+    #[test]
+    fn times_stay_at_the_clock_however_many_items_are_written() {
+        let (mut state, now) = (State::new(WriterId(1)), Duration::from_secs(1));
+        let mut write = |now, wall_millis, number: u128| {
+            let item = state
+                .write(now, wall_millis, || WriterId(2), number.to_le_bytes(), &Context::new(), None)
+                .unwrap();
+            item.dots().map(|(writer, time, _)| (writer.0, time)).max().unwrap()
+        };
+        assert!((0..5000).all(|number| write(now, 1_000_000, number) == (1, 1_000_000)));
+        assert_eq!(write(now, 1_000_000, 7), (1, 1_000_001));
+        assert_eq!(write(now + 2 * RETENTION, 999_999, 8), (1, 1_000_002), "the clock is slightly behind");
+        assert_eq!(write(now + 4 * RETENTION, 5, 8), (2, 5), "the clock was set back");
     }
 
     #[test]

@@ -47,24 +47,16 @@ impl K2v {
                 None => refused.push((index, K2vRefusal::Token)),
             }
         }
-        let (mut rows, mut indexes, mut keys, mut are_values) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut rows, mut indexes, mut keys) = (Vec::new(), Vec::new(), Vec::new());
         for ((partition_key, sort_key), writes) in by_item {
             if writes.indexes.is_empty() {
                 continue;
             }
             keys.push(writes.key);
-            are_values.push(!writes.item.is_tombstone());
             indexes.push(writes.indexes);
-            let place = placement_hash_of(&K2vItemRow::partition_key_of(&bucket, &partition_key));
-            let row = K2vItemRow { bucket, partition_key, sort_key, item: writes.item };
-            rows.push(PlacedRow {
-                place,
-                row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(&row) },
-            });
+            rows.push(K2vItemRow { bucket, partition_key, sort_key, item: writes.item });
         }
-        self.check_space(&rows, &are_values).await?;
-        for row in write_batch(&self.cluster, rows, WriteMode::Put, None, &self.stragglers).await? {
+        for row in self.write(&rows).await? {
             self.dots.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
         }
@@ -73,6 +65,21 @@ impl K2v {
         }
         refused.sort_by_key(|(index, _)| *index);
         Err(K2vError::Refused(refused))
+    }
+
+    /// Writes changes whose dots the caller has assigned. Returns the indexes of those that would make their items too large.
+    pub async fn write(&self, changes: &[K2vItemRow]) -> Result<Vec<usize>, K2vError> {
+        let place = |row: &K2vItemRow| PlacedRow {
+            place: placement_hash_of(&K2vItemRow::partition_key_of(&row.bucket, &row.partition_key)),
+            row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(row) },
+        };
+        let (rows, are_values): (Vec<_>, Vec<_>) =
+            changes.iter().map(|row| (place(row), !row.item.is_tombstone())).unzip();
+        self.check_space(&rows, &are_values).await?;
+        Ok(write_batch(&self.cluster, rows, WriteMode::Put, None, &self.stragglers)
+            .await?
+            .into_iter()
+            .collect())
     }
 
     /// Checks each replica set once. One value shows that a write adds data, so the others are not sent.
