@@ -1,7 +1,7 @@
 // The list of buckets.
 
 import { labels, tags } from "./access.js";
-import { read, s3, textOf, xmlOf } from "./api.js";
+import { mayCall, read, s3, textOf, xmlOf } from "./api.js";
 import { newBucket, unfinishedSetups } from "./bucket-new.js";
 import { h, replace } from "./dom.js";
 import { count, moment, size } from "./format.js";
@@ -194,7 +194,10 @@ export async function showBuckets(place, session) {
   place.append(
     pageHeader("Buckets", {
       text: "Browse objects, and set who can access them and how long they are kept.",
-      actions: create(),
+      actions: [
+        mayCall(session, "ListDeletedObjects") && h("a", { class: "button quiet", href: "#/deleted" }, icon("trash"), "Deleted buckets"),
+        create(),
+      ],
     }),
     setups,
     toolbar,

@@ -54,7 +54,7 @@ export function moment(text) {
   const seconds = (Date.now() - date.getTime()) / 1000;
   const element = document.createElement("time");
   element.dateTime = text;
-  element.title = date.toLocaleString();
+  element.title = exactTime(text);
   if (seconds < 0) element.textContent = `in ${duration(-seconds)}`;
   else if (seconds < 10) element.textContent = "now";
   else if (seconds < 7 * 86400) element.textContent = `${duration(seconds)} ago`;
@@ -92,4 +92,16 @@ export function latency(milliseconds) {
  */
 export function shellWord(text) {
   return /^[\w.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/**
+ * Local time with its offset, which commands accept as it is: `2030-01-31 14:05:09+01:00`.
+ * @param {string | number} time
+ */
+export function exactTime(time) {
+  const date = new Date(time);
+  const minutes = -date.getTimezoneOffset();
+  const local = new Date(date.getTime() + minutes * 60_000).toISOString().slice(0, 19).replace("T", " ");
+  const offset = new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16);
+  return `${local}${minutes < 0 ? "-" : "+"}${offset}`;
 }

@@ -26,6 +26,15 @@ export function pastLink(bucket, folder = "", at) {
 }
 
 /**
+ * What a folder has lost.
+ * @param {string} bucket
+ * @param {string} [folder]
+ */
+export function deletedLink(bucket, folder = "") {
+  return linkTo(bucket, folder).replace("#/objects/", "#/deleted/");
+}
+
+/**
  * @param {string} bucket a name or an ID
  * @param {string} [tab]
  */

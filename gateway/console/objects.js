@@ -8,7 +8,7 @@ import { hasThumbnail } from "./file-types.js";
 import { Folder } from "./folder.js";
 import { count } from "./format.js";
 import { icon } from "./icons.js";
-import { archiveUrl, linkTo, pastLink } from "./links.js";
+import { archiveUrl, deletedLink, linkTo, pastLink } from "./links.js";
 import { confirmDelete, download, newFolder } from "./object-actions.js";
 import { ObjectList } from "./object-list.js";
 import { PAGE_SIZE, Pager } from "./pager.js";
@@ -171,6 +171,8 @@ class Browser {
       this.#search,
       iconButton("refresh", "Refresh", () => this.#reload(), "quiet wide-only"),
       deleted,
+      this.#bucket.mayReadPoints &&
+        h("a", { class: "button quiet", href: deletedLink(bucket, path) }, icon("trash"), "Recently deleted"),
       this.#bucket.mayReadPoints &&
         h("a", { class: "button quiet", href: pastLink(bucket, path) }, icon("history"), "Go back in time"),
       h("div", { class: "row arrangement" }, this.#order, views),

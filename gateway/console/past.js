@@ -3,7 +3,7 @@
 import { mayCall, read } from "./api.js";
 import { breadcrumbs } from "./breadcrumbs.js";
 import { h, replace } from "./dom.js";
-import { moment, size } from "./format.js";
+import { exactTime, moment, size } from "./format.js";
 import { icon } from "./icons.js";
 import { linkTo, pastLink } from "./links.js";
 import { confirmRestore } from "./restore.js";
@@ -66,12 +66,10 @@ function row(view, { key, size: bytes, modified, now }) {
  * @param {string[]} times
  */
 function timePicker({ bucket, path, at }, times) {
-  const label = (/** @type {string} */ time) =>
-    new Date(time).toLocaleString(undefined, { dateStyle: "full", timeStyle: "medium" });
   const options = [...new Set([...times, at])]
     .sort()
     .reverse()
-    .map((time) => h("option", { value: time }, label(time)));
+    .map((time) => h("option", { value: time }, exactTime(time)));
   const select = h("select", { "aria-label": "Point in time" }, options);
   select.value = at;
   select.addEventListener("change", () => (location.hash = pastLink(bucket, path, select.value)));
@@ -97,7 +95,7 @@ export async function showPast(place, session, [bucket = "", ...segments], query
     });
     // A restore adds a point, which must not become the one that is shown.
     const used = points.used.at(-1);
-    at ||= points.available.find((time) => used && time >= used) ?? points.available.at(-1) ?? "";
+    at ||= points.available.find((time) => used && time >= used) ?? used ?? points.available.at(-1) ?? "";
     if (!at)
       return replace(
         place,

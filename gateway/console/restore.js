@@ -2,14 +2,11 @@
 
 import { act, read } from "./api.js";
 import { h, replace } from "./dom.js";
-import { count, size } from "./format.js";
+import { count, exactTime, size } from "./format.js";
 import { ask, messageOf, notice, say, show, warningList } from "./ui.js";
 
 const NAMES_SHOWN = 5;
 const ACTIONS = { create: "Restore", replace: "Replace", delete: "Delete" };
-
-/** @param {string | number} time */
-const localTime = (time) => new Date(time).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
 
 /**
  * Runs the batches of a restore, and sums them up.
@@ -19,7 +16,7 @@ const localTime = (time) => new Date(time).toLocaleString(undefined, { dateStyle
 async function restoreAll(request, proceed) {
   /** @type {Api.RestoredObjects[]} */
   const batches = [];
-  /** @param {"restored" | "removed" | "replaced" | "bytes"} name */
+  /** @param {"restored" | "removed" | "replaced" | "bytes" | "deletedEarlier" | "onlyInPoints" | "withoutAcl"} name */
   const sum = (name) => batches.reduce((total, batch) => total + (batch[name] ?? 0), 0);
   try {
     do batches.push(await act("RestoreObjects", { ...request, after: batches.at(-1)?.next }));
@@ -34,6 +31,12 @@ async function restoreAll(request, proceed) {
     removed: sum("removed"),
     replaced: sum("replaced"),
     bytes: sum("bytes"),
+    deletedEarlier: sum("deletedEarlier"),
+    onlyInPoints: sum("onlyInPoints"),
+    withoutAcl: sum("withoutAcl"),
+    readers: batches[0]?.readers ?? [],
+    withheld: batches[0]?.withheld ?? [],
+    restoreId: batches.at(-1)?.restoreId,
     isRecreated: batches.some((batch) => batch.isRecreated),
     examples: batches.flatMap((batch) => batch.examples ?? []).slice(0, NAMES_SHOWN),
     failed: batches.flatMap((batch) => batch.failed ?? []),
@@ -43,10 +46,16 @@ async function restoreAll(request, proceed) {
         batches
           .flatMap((batch) => batch.points?.used ?? [])
           .sort()
-          .map(localTime),
+          .map(exactTime),
       ),
     ],
   };
+}
+
+/** @param {{deletedEarlier: number, onlyInPoints: number}} plan */
+function leftOut({ deletedEarlier, onlyInPoints }) {
+  const missing = deletedEarlier + onlyInPoints;
+  return missing > 0 ? ` Recently deleted has ${count(missing, "further object")}.` : "";
 }
 
 /** @param {string[]} lines */
@@ -65,7 +74,7 @@ const nameList = (lines) =>
  */
 export async function confirmRestore(request, changed, hint = "") {
   const plan = await restoreAll({ ...request, dryRun: true }, () => true);
-  if (plan.restored + plan.removed === 0 && !plan.isRecreated) throw new Error(`Nothing would change.${hint}`);
+  if (plan.restored + plan.removed === 0 && !plan.isRecreated) throw new Error(`Nothing would change.${leftOut(plan)}${hint}`);
   /** @type {(verb: string, number: number) => string} */
   const deletions = (verb, number) => (request.exact ? ` and ${verb} ${count(number, "newer object")}` : "");
   const progress = h("p", { role: "status" });
@@ -79,9 +88,12 @@ export async function confirmRestore(request, changed, hint = "") {
       plan.points.length > 0 && `${size(plan.bytes)}, from the recovery points of ${plan.points.join(" and ")}. `,
       plan.isRecreated && "The bucket is created again, with its settings. ",
       plan.replaced > 0 && `This replaces newer content in ${count(plan.replaced, "object")}. `,
-      !request.exact && "Objects that were created later are kept. ",
-      `Another restore can undo this.${hint}`,
+      request.missing ? "Nothing that exists is changed. " : !request.exact && "Objects that were created later are kept. ",
+      `Another restore can undo this.${leftOut(plan)}${hint}`,
     ),
+    plan.readers.length > 0 && h("p", {}, `Readable by ${plan.readers.join(", ")}.`),
+    plan.withheld.length > 0 &&
+      h("p", {}, `Not restored, because they grant access: ${plan.withheld.join(", ")}. \`hayloft bucket restore --with-access\` restores them.`),
     warningList(plan.warnings),
     progress,
   );
@@ -89,13 +101,14 @@ export async function confirmRestore(request, changed, hint = "") {
   const dialog = ask(
     { title, text, action: "Restore", kind: plan.replaced + plan.removed ? "danger" : "main" },
     async () => {
-      const { restored, removed, failed, warnings } = await restoreAll(request, (done) => {
+      const { restored, removed, failed, warnings, withoutAcl, restoreId } = await restoreAll(request, (done) => {
         progress.textContent = `${done.toLocaleString("en")} of ${count(plan.restored, "object")} restored.`;
         return dialog.open;
       });
-      say(`Restored ${count(restored, "object")}${deletions("deleted", removed)}.`);
+      say(`Restored ${count(restored, "object")}${deletions("deleted", removed)}.${restoreId ? ` Its ID is ${restoreId}.` : ""}`);
       await changed();
       const unexpected = warnings.filter((warning) => !plan.warnings.includes(warning));
+      if (withoutAcl > 0) unexpected.push(`${count(withoutAcl, "object")} came back private, without an ACL.`);
       if (failed.length + unexpected.length > 0)
         show(
           "The restore needs attention",
@@ -110,15 +123,15 @@ export async function confirmRestore(request, changed, hint = "") {
 /** @param {Api.NodeRecoveryPoints[]} nodes */
 function undoText(nodes) {
   const newest = nodes.flatMap(({ points, retentionSecs, summary }) =>
-    points.slice(-1).map(({ taken, expiresInSecs }) => ({
+    points.filter(({ isHourly }) => !isHourly).slice(-1).map(({ taken, expiresInSecs }) => ({
       taken,
       seconds: expiresInSecs ?? retentionSecs + (summary.nextInSecs ?? 0),
     })),
   );
   const point = newest.sort((a, b) => a.taken.localeCompare(b.taken)).at(-1);
   if (!point) return "This is permanent, because versioning is not enabled and there is no recovery point.";
-  const until = localTime(Date.now() + point.seconds * 1000);
-  return `Until ${until}, you can go back in time to the recovery point of ${localTime(point.taken)}. What was written since then is deleted for good.`;
+  const until = exactTime(Date.now() + point.seconds * 1000);
+  return `Until ${until}, you can go back in time to the recovery point of ${exactTime(point.taken)}. What was written since then stays restorable for a day, if it has existed for an hour.`;
 }
 
 /** Says until when a deletion in an unversioned bucket can be undone. */

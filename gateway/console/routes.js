@@ -2,6 +2,7 @@
 
 import { showBuckets } from "./buckets.js";
 import { showCluster } from "./cluster.js";
+import { showRecentlyDeleted } from "./deleted.js";
 import { showEncryption } from "./encryption.js";
 import { showEvents } from "./events.js";
 import { showK2v } from "./k2v.js";
@@ -34,6 +35,7 @@ export const ROUTES = {
   buckets: { title: "Buckets", show: showBuckets, icon: "bucket", forKeys: true },
   objects: { title: "Objects", show: showObjects, under: "buckets", forKeys: true, ownsQuery: true },
   past: { title: "Earlier state", show: showPast, under: "buckets" },
+  deleted: { title: "Recently deleted", show: showRecentlyDeleted, under: "buckets" },
   settings: { title: "Bucket", show: showSettings, under: "buckets" },
   k2v: { title: "K2V", show: showK2v, icon: "k2v", isAdvanced: true, forKeys: true },
   targets: { title: "Targets", show: showTargets, icon: "send" },

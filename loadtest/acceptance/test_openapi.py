@@ -197,6 +197,7 @@ def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
     for name in ["EnableRecoveryPoints", "CreateRecoveryPoint", "ListRecoveryPoints"]:
         assert api(name)["success"]
     assert api("ReadRecoveryPoint", bucket="photos")["points"]["available"]
+    assert "buckets" in api("ListDeletedObjects") and "entries" in api("ListDeletedObjects", bucket="photos")
     assert not api("AcceptDisk", {"path": "/nowhere"})["success"]
     assert api.attempt("ReleaseRecoveryPoints", {"order": "junk"})[0] == 400
     assert not api("ReleaseRecoveryPoints", UNSIGNED_ORDER)["success"]

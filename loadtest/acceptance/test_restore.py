@@ -124,30 +124,32 @@ def test_automatic_points_hide_nothing_and_undo_each_step(paris: Machine, is_ver
     s3.head_bucket(Bucket="unrelated")
 
 
-def test_a_full_cluster_does_not_advise_releasing_what_is_restored(paris: Machine) -> None:
+def test_a_full_cluster_restores(paris: Machine) -> None:
     restart(paris)
     wait_healthy(paris)
-    put(s3 := photos(paris), {"a": os.urandom(MIB), "b": b"inline"})
+    files = put(s3 := photos(paris), {"a": os.urandom(MIB), "b": b"inline"})
     at = take_point(paris)
     erase(s3, paris)
     fill(s3, "photos")
-    result = paris.run("bucket", "restore", "photos", "--at", at, "--yes")
-    assert {"a", "b"} <= set(keys(s3)) or "Do not release" in result.stderr
-    assert "recovery-points release" not in result.stderr
+    restore(paris, at, "--yes")
+    assert objects(s3).items() >= files.items()
 
 
 @pytest.mark.parametrize("is_versioned", [False, True])
-def test_a_restore_that_fails_midway_reports_its_changes_and_their_undo(paris: Machine, is_versioned: bool) -> None:
-    put(s3 := photos(paris), {"2026/a": b"too large for the quota"})
+def test_a_quota_refuses_a_restore_as_a_whole_and_only_if_its_result_is_too_large(paris: Machine, is_versioned: bool) -> None:
+    old = put(s3 := photos(paris), {"2026/a": b"twenty bytes of data"})
     at = take_point(paris)
     erase(s3)
     if is_versioned:
         s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
-    newer = put(s3, {"2026/b": b"1", "2026/c": b"2"})
-    paris.ctl("bucket", "set-quotas", "photos", "--max-size", 10)
-    text = restore(paris, at, "--prefix", "2026/", "--exact", "--yes", code=1)
-    assert "quota" in text.lower() and "after 0 objects, and has deleted 2 newer ones" in text and not keys(s3)
-    paris.ctl("bucket", "set-quotas", "photos", "--max-size", "none")
+    newer = put(s3, {"2026/b": b"12345", "2026/c": b"67890"})
+    paris.ctl("bucket", "set-quotas", "photos", "--max-size", 15)
+    for words in ([], ["--yes"]):
+        assert "quota" in restore(paris, at, "--prefix", "2026/", "--exact", *words, code=1).lower()
+    assert objects(s3) == newer and "before a restore" not in paris.run("recovery-points").stdout
+    paris.ctl("bucket", "set-quotas", "photos", "--max-size", 30 if is_versioned else 20)
+    text = restore(paris, at, "--prefix", "2026/", "--exact", "--yes")
+    assert objects(s3) == old
     paris.ctl(*undo_command(text))
     assert objects(s3) == newer
 
@@ -284,7 +286,8 @@ def test_a_token_without_the_scope_restores_only_from_versions(paris: Machine) -
     for version in s3.list_object_versions(Bucket="photos")["Versions"]:
         s3.delete_object(Bucket="photos", Key=version["Key"], VersionId=version["VersionId"])
     assert hayloft(*command, at, env=token).returncode == 1
-    restore(paris, at, "--yes")
+    assert "--from-points" in restore(paris, at, "--yes", code=1)
+    restore(paris, at, "--from-points", "--yes")
     assert objects(s3) == {"in versions": b"2"}
 
 

@@ -109,6 +109,11 @@ planted! {
     overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     hidden_quota: ReportedSpaceTrusted, Options { seed: 5, ..tiny() }, "a full cluster cannot delete";
     compaction_beside_a_snapshot: CompactionUnchecked, Options { seed: 4, ..tiny() }, "keeps compacting beside a snapshot";
+    restore_when_full: RestoreNeedsSpace, tiny(), "a full cluster cannot restore";
+    daily_points_only: NoHourlyPoints, tiny(), "existed for an hour, but";
+    newest_point_only: NewestPointOnly, tiny(), "existed for an hour, but";
+    restored_acl: RestoreKeepsAcls, tiny(), "a restore has made it public";
+    undo_by_rewinding: UndoRewinds, tiny(), "is not intact after a restore";
     retire_early: RetireEarly, tiny(), "E5: ";
 }
 

@@ -9,6 +9,7 @@ use super::clients::{Failure, SimContext};
 use super::content::{ContentSpec, body, read};
 use super::options::Redundancy;
 use hayloft_common::env::Env;
+use hayloft_common::schema::setting::AccessList;
 use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, Retention, RetentionMode, StorageClass};
 use hayloft_common::worker::{Report, Worker as _};
@@ -76,10 +77,20 @@ impl BucketClient {
     }
 
     pub(super) async fn put(&self, key: &str, retention: Option<Duration>) -> Result<Version, Failure> {
+        self.put_with_acl(key, retention, &AccessList::PRIVATE).await
+    }
+
+    pub(super) async fn put_with_acl(
+        &self,
+        key: &str,
+        retention: Option<Duration>,
+        acl: &AccessList,
+    ) -> Result<Version, Failure> {
         let (generation, knobs) = (self.ctx.history.generation(), &self.ctx.world.knobs);
         let content = ContentSpec::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
         let class = (knobs.redundancy == Redundancy::Coding).then_some(StorageClass::Coded);
         let (mut metadata, body) = (content.metadata(), body(&content, 0..content.len, 0));
+        metadata.set_acl(acl);
         let name = key.to_owned();
         let done = self.call(("put", key), |env, gateway, bucket| async move {
             let until_ms = retention.map(|period| env.wall_millis() + period.as_millis() as u64);

@@ -146,6 +146,10 @@ impl Needs {
             | Bug::PointBlocksFreed
             | Bug::PointAgesByWallClock
             | Bug::FullDiskDropsPoints
+            | Bug::NoHourlyPoints
+            | Bug::NewestPointOnly
+            | Bug::RestoreKeepsAcls
+            | Bug::UndoRewinds
             | Bug::RestoredNodeTrusted => Self::Points,
             Bug::LayoutUnsigned | Bug::LayoutReplayed | Bug::GossipUnsigned | Bug::StagedUnsigned => {
                 Self::Lies
@@ -153,6 +157,7 @@ impl Needs {
             Bug::ReportedSpaceTrusted
             | Bug::CompactionUnchecked
             | Bug::DeletionsNeedSpace
+            | Bug::RestoreNeedsSpace
             | Bug::RefusedWriteStays
             | Bug::TrimIgnoresPoints => Self::FullDisks,
             Bug::WrittenTwice => Self::K2v,

@@ -18,7 +18,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "access.js" "api.js" "app.js" "bandwidth.js" "breadcrumbs.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
     "bucket-frame.js" "bucket-model.js"
     "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
-    "cluster.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
+    "cluster.js" "deleted.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
     "health.js" "icons.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
     "layout.js" "links.js" "machine-add.js" "machines.js" "manual/markdown.js" "manual/page.js"
     "migration.js" "nodes.js" "object-actions.js"

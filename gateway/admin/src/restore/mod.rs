@@ -55,7 +55,7 @@ fn check(request: &RestoreObjects) -> AdminResult<()> {
     } else if request.since.is_some() && !request.missing {
         "`since` needs `missing`"
     } else if request.at.is_empty() && !request.missing && (!is_undo || request.exact) {
-        "`at` is required"
+        "the empty text is not a date or time: `at` needs one"
     } else if is_undo && request.to_bucket_id.is_some() {
         "`undo` cannot be combined with `toBucketId`: name the bucket that the restore has written"
     } else {

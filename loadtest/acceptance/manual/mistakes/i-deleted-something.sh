@@ -19,7 +19,7 @@ says 'Nothing was changed: repeat the command with --yes' step paris $S 1
 answers 404 paris laptop photos/holidays/beach.jpg
 
 mistake 'a misspelt folder'
-refused 'spelling of the prefix' step paris $S 2 s/holidays/holydays/
+refused 'spelling of the prefix' step paris $S 2 "s/--yes/--prefix holydays --yes/"
 
 mistake 'a reboot first, no preview, and a friend is offline'
 reboot paris lyon nantes
@@ -46,21 +46,18 @@ hayloft recovery-points take
 before=$(date -u +%FT%T.%3NZ)
 sleep 1
 put_picture /run/sample
-refused 'a time before they were overwritten' step paris $S 2
-step paris $S 2 "s/--at now/--at $before/"
+says 'give --at a time before' step paris $S 2
+step paris $S 2 "s/--yes/--at $before --yes/"
 serves paris
 
-mistake 'a deleted bucket needs a time'
+mistake 'a deleted bucket'
 rclone delete hayloft:photos
 hayloft bucket delete photos --yes
-step paris $S 2 "s/--at now --prefix holidays./--at $before/"
+step paris $S 2
 eventually serves paris
 
 mistake 'a protected bucket returns a file that no point has'
 answers 200 paris backups backups/after-the-point -T /run/sample
-sleep 1
-before=$(date -u +%FT%T.%3NZ)
-sleep 1
 answers 204 paris backups backups/after-the-point -X DELETE
-step paris $S 2 "s/photos --at now --prefix holidays./backups --at $before/"
+step paris $S 2 "s/photos/backups --prefix after-/"
 returns paris backups backups/after-the-point /run/sample

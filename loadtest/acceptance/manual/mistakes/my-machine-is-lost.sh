@@ -78,7 +78,7 @@ works paris
 
 mistake 'a point from before the loss needs the recovery key'
 eventually hayloft encryption --wait
-restore="s/--at now --prefix holidays./--at $before --object cat.jpg/"
+restore="s/--yes/--at $before --object cat.jpg --yes/"
 refused 'recovery key' step paris i-deleted-something 2 "$restore"
 step paris i-deleted-something 2 "$restore; s/exec/exec -it/"
 returns paris laptop photos/cat.jpg cat.jpg

@@ -23,6 +23,7 @@ struct Guarantee {
     disks: BTreeSet<String>,
     /// The earliest simulated time at which the point may expire. `None` until its retention period has started.
     until: Option<Duration>,
+    is_hourly: bool,
 }
 
 pub(super) struct NodeHistory {
@@ -104,18 +105,36 @@ impl NodeHistory {
         let world = &self.ctx.world;
         let new: Vec<_> = status.points.iter().filter(|point| self.listed.insert(point.id)).collect();
         for point in &new {
-            let kind = if point.is_daily { "daily" } else { "extra" };
+            let kind = if point.is_daily {
+                "daily"
+            } else if point.is_hourly {
+                "hourly"
+            } else {
+                "extra"
+            };
             world
                 .log
                 .event("t", format!("{} lists the {kind} point {:016x}", world.name(self.host), point.id));
             self.ctx.tally(&format!("points: {kind}"));
-            self.guarantees.insert(point.id, Guarantee::default());
+            self.guarantees
+                .insert(point.id, Guarantee { is_hourly: point.is_hourly, ..Guarantee::default() });
         }
         for (id, guarantee) in &mut self.guarantees {
-            if !status.is_enabled || new.iter().any(|point| point.is_daily && point.id != *id) {
-                guarantee
-                    .until
-                    .get_or_insert(self.last_status + world.knobs.workers.recovery_point_retention);
+            let (workers, is_hourly) = (&world.knobs.workers, guarantee.is_hourly);
+            let later = status
+                .points
+                .iter()
+                .skip_while(|point| is_hourly && point.id != *id)
+                .filter(|point| point.id != *id);
+            let is_followed =
+                later.into_iter().any(|point| is_hourly || point.is_daily && new.contains(&point));
+            // An hourly point that only memory lists is lost in a restart. The state that it names stays on the disks.
+            let is_unsaved = is_hourly
+                && guarantee.sequence.is_none()
+                && !status.points.iter().any(|point| point.id == *id);
+            if !status.is_enabled || is_followed || is_unsaved {
+                let limit = if is_hourly { workers.recovery_point_interval } else { Duration::MAX };
+                guarantee.until.get_or_insert(self.last_status + workers.recovery_point_retention.min(limit));
             }
         }
     }

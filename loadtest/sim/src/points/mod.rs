@@ -1,15 +1,16 @@
 //! Checks recovery points and the metadata mirror on the data disks (`storage/docs/recovery-format.md`).
 //!
 //! Each point is compared with its model: a snapshot of the node's database from the commit at which the point was taken. A point must be restorable
-//! as soon as its node lists it. It may expire one retention period after the next daily point.
+//! as soon as its node lists it. It may expire one retention period after the next daily point, and an hourly one an interval after the next point.
 //!
 //! `history` tracks the points of one node, `contents` compares them with their models, and `extraction` reads objects from them.
-//! `acknowledged` needs no model: it compares them with what clients read. So does `restores`, through a gateway.
+//! `acknowledged` needs no model: it compares them with what clients read. So do `restores` and `promise`, through a gateway.
 
 mod acknowledged;
 mod contents;
 mod extraction;
 mod history;
+mod promise;
 mod restores;
 #[cfg(test)]
 mod tests;

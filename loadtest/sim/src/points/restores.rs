@@ -2,6 +2,9 @@
 //!
 //! Each folder is written and damaged once, and left alone after its restore. What was reported as restored must stay readable, with the content that
 //! its upload was acknowledged for. A point that all nodes have taken for the folder must have all of it, unless the response says otherwise.
+//!
+//! Some restores ask for what is missing instead of a time, and some are undone after a further upload, which must stay. The originals are public,
+//! and no restored object may be.
 
 use crate::admin::{AdminClient, AdminFailure};
 use crate::archive::{BucketClient, Version};
@@ -10,6 +13,7 @@ use crate::clients::SimContext;
 use crate::content::{ContentSpec, read};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use hayloft_common::schema::setting::{AccessList, CannedAcl};
 use hayloft_gateway::data::DomainError;
 use hayloft_proto::admin::{
     Endpoint, PastFolder, PerNode, RECOVERY_KEY_REQUIRED, RecoveryPointInfo, RestoredObjects,
@@ -24,6 +28,7 @@ use std::time::Duration;
 
 const BUCKET: &str = "undo";
 const MAX_PAUSE_MS: u64 = 5_000;
+const PUBLIC: AccessList = AccessList::Canned(CannedAcl::PublicRead);
 const PREPARED_FOLDERS: usize = 2;
 
 struct Folder {
@@ -42,6 +47,8 @@ pub(crate) struct Restorer {
     damaged: Vec<Folder>,
     /// The originals of all folders whose restore was attempted, and whether each was reported as restored.
     attempted: Vec<(Version, bool)>,
+    /// The keys that a restore has created, and its undo has deleted.
+    undone: Vec<String>,
 }
 
 impl Restorer {
@@ -50,7 +57,13 @@ impl Restorer {
         let client = created
             .map_err(|failure| ctx.world.fail_run(format!("cannot create the bucket {BUCKET}: {failure}")))
             .ok()?;
-        Some(Self { ctx: ctx.clone(), client, damaged: Vec::new(), attempted: Vec::new() })
+        Some(Self {
+            ctx: ctx.clone(),
+            client,
+            damaged: Vec::new(),
+            attempted: Vec::new(),
+            undone: Vec::new(),
+        })
     }
 
     /// Damages folders before the faults begin, which may prevent that.
@@ -58,6 +71,8 @@ impl Restorer {
         let world = self.ctx.world.clone();
         let (admin, random) = (AdminClient { world: &world, gateway: 0 }, &mut world.rng("folders"));
         if admin.call::<Value>(Endpoint::EnableRecoveryPoints, String::new(), Value::Null).await.is_ok() {
+            let kept = super::promise::check(&self.ctx, &self.client).await;
+            self.attempted.extend(kept.into_iter().map(|original| (original, true)));
             for _ in 0..PREPARED_FOLDERS {
                 self.damaged.extend(self.damage(admin, random).await);
             }
@@ -78,13 +93,35 @@ impl Restorer {
         admin.world.log.event("r", format!("restore of {}: {response:?}", folder.prefix));
         // A batch that has failed after a change asks for another one.
         if let Some(response) = response.ok().filter(|response| response.next.is_none()) {
-            return self.compare(folder, &response);
+            let is_undone =
+                !folder.is_retry && random.random_bool(0.3) && self.undo(admin, &folder, &response).await;
+            return self.compare(folder, &response, is_undone);
         }
         self.ctx.tally("restore: refused");
         if !folder.is_retry {
             self.attempted.extend(folder.originals.clone().map(|original| (original, false)));
         }
         self.damaged.push(Folder { is_retry: true, ..folder });
+    }
+
+    /// Returns whether the undo was attempted.
+    async fn undo(&mut self, admin: AdminClient<'_>, folder: &Folder, restore: &RestoredObjects) -> bool {
+        let Some(id) = restore.restore_id.as_ref().filter(|_| restore.restored > 0) else { return false };
+        let Ok(later) = self.client.put(&format!("{}later", folder.prefix), None).await else { return false };
+        self.attempted.push((later, true));
+        let request = json!({"bucket": BUCKET, "prefix": folder.prefix, "undo": id});
+        let response = admin.call::<RestoredObjects>(Endpoint::RestoreObjects, String::new(), request).await;
+        admin.world.log.event("r", format!("undo in {}: {response:?}", folder.prefix));
+        let key = &folder.originals[0].key;
+        let has_key =
+            |response: &RestoredObjects| response.examples.iter().any(|example| example.key == *key);
+        let is_complete =
+            |it: &RestoredObjects| it.next.is_none() && it.failed.is_empty() && it.warnings.is_empty();
+        if has_key(restore) && response.is_ok_and(|response| is_complete(&response)) {
+            self.ctx.tally("restore: undone");
+            self.undone.push(key.clone());
+        }
+        true
     }
 
     pub(crate) async fn run(&mut self, until: Duration) {
@@ -106,7 +143,10 @@ impl Restorer {
     async fn damage(&self, admin: AdminClient<'_>, random: &mut StdRng) -> Result<Folder, Failure> {
         let (client, prefix) = (&self.client, format!("folder{}/", self.ctx.history.generation()));
         let [deleted, overwritten] = ["deleted", "overwritten"].map(|name| format!("{prefix}{name}"));
-        let originals = [client.put(&deleted, None).await?, client.put(&overwritten, None).await?];
+        let originals = [
+            client.put_with_acl(&deleted, None, &PUBLIC).await?,
+            client.put_with_acl(&overwritten, None, &PUBLIC).await?,
+        ];
         let mut points = BTreeSet::new();
         if random.random_bool(0.3) {
             // Only some nodes may take their daily point meanwhile.
@@ -137,6 +177,9 @@ impl Restorer {
         }
         let mut request =
             json!({"bucket": BUCKET, "prefix": folder.prefix, "at": at.as_deref().unwrap_or("now")});
+        if random.random_bool(0.3) {
+            request = json!({"bucket": BUCKET, "prefix": folder.prefix, "missing": true});
+        }
         match admin.call(Endpoint::RestoreObjects, String::new(), request.clone()).await {
             Err(failure) if failure.has_code(RECOVERY_KEY_REQUIRED) => {
                 self.ctx.tally("restore: retired keys");
@@ -152,7 +195,7 @@ impl Restorer {
         }
     }
 
-    fn compare(&mut self, folder: Folder, response: &RestoredObjects) {
+    fn compare(&mut self, folder: Folder, response: &RestoredObjects, is_undone: bool) {
         let used = response.points.as_ref().map_or(&[][..], |points| &points.used);
         let is_from_own_points = 2 * used.len() > self.ctx.world.knobs.copies
             && used.iter().all(|time| folder.points.contains(time));
@@ -169,8 +212,9 @@ impl Restorer {
         for original in folder.originals {
             // A retry may use a later point, and so replace the original again.
             let is_original = !folder.is_retry || original.key.ends_with("deleted");
-            let is_restored =
-                is_original && response.examples.iter().any(|example| example.key == original.key);
+            let is_restored = is_original
+                && !is_undone
+                && response.examples.iter().any(|example| example.key == original.key);
             self.ctx.tally(if is_restored { "restore: restored" } else { "restore: not restored" });
             self.attempted.push((original, is_restored));
         }
@@ -180,8 +224,15 @@ impl Restorer {
     pub(crate) async fn check(&self) {
         for (original, is_restored) in &self.attempted {
             let (key, expected) = (original.key.clone(), is_restored.then(|| original.content.clone()));
+            let (written_ms, is_undone) = (original.put.modified_ms, self.undone.contains(&original.key));
             let mismatch = self.client.call(("get", &original.key), |_, gateway, bucket| async move {
                 let object = gateway.objects.open(&bucket, &key, None).await?;
+                if is_undone {
+                    return Ok(Some("the undo has left it".to_owned()));
+                }
+                if object.head.version.modified_ms != written_ms && object.head.metadata().acl().is_public() {
+                    return Ok(Some("a restore has made it public".to_owned()));
+                }
                 match expected.or_else(|| ContentSpec::of(&object.head)) {
                     Some(content) => read(object, &content, 0..u64::MAX).await,
                     None => Ok(Some("its metadata is gone".to_owned())),

@@ -3,10 +3,12 @@
 //! - no node exceeds its disks' reserve or its host's limit by more than the stated margin;
 //! - compaction stops beside a file system's snapshot, and a quota that the free space does not show stops no deletion;
 //! - every refusal is for lack of space, no refused write is ever read, and nothing acknowledged is lost;
+//! - a deleted object can be restored;
 //! - deleting and releasing recovery points make the cluster writable, unless locks hold the space, which the status then says.
 
 mod client;
 mod nodes;
+mod restore;
 mod snapshots;
 
 use super::clients::SimContext;
@@ -45,6 +47,7 @@ async fn run(ctx: &SimContext, takes_points: bool) -> anyhow::Result<()> {
         &[Protection::None, Protection::None, Protection::Versions, Protection::Versions, Protection::Locks],
     );
     let client = Client::create(ctx, protection).await?;
+    restore::prepare(ctx).await?;
     let mut nodes = Nodes::share_disks(&ctx.world).await;
     if random.random_bool(0.3) {
         snapshots::check(ctx).await?;
@@ -72,6 +75,10 @@ async fn fill_and_free(
 ) -> anyhow::Result<()> {
     let world = &ctx.world;
     fill(&mut client, random).await?;
+    // Below a hidden quota, the reserve file is all that is left, and it is for deletions.
+    if !nodes.hosts().any(|host| nodes.has_quota(host)) {
+        restore::check(ctx).await?;
+    }
     for host in nodes.hosts().filter(|_| takes_points) {
         with_mirror(ctx, nodes, host, |mirror| async move { Ok(mirror.enable().await.map(drop)?) }).await?;
     }

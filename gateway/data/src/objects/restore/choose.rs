@@ -1,10 +1,10 @@
 //! Decides which object a key gets in a restore, or in its undo.
 
-use super::Job;
 use super::batch::Outcome;
+use super::job::{Job, Origin};
 use crate::error::DomainResult;
 use crate::objects::Objects;
-use crate::objects::types::{VersionEntry, VersionName};
+use crate::objects::types::VersionEntry;
 use crate::rows::read::Consistency;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::ObjectVersion;
@@ -18,12 +18,6 @@ pub(super) struct KeyState {
     pub(super) in_point: Option<ObjectVersion>,
     /// The destination's latest version or delete marker.
     pub(super) latest: Option<VersionEntry>,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum Origin {
-    Version(VersionName),
-    Point,
 }
 
 type Wanted<'a> = Option<(&'a ObjectVersion, Origin)>;

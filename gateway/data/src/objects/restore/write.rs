@@ -1,7 +1,7 @@
 //! Writes or deletes one object for a restore, and only if that can be undone.
 
 use super::batch::{Change, Outcome};
-use super::{Job, Origin};
+use super::job::{Job, Origin};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::{DomainError, DomainResult};
 use crate::objects::Objects;
