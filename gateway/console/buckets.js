@@ -195,7 +195,8 @@ export async function showBuckets(place, session) {
     pageHeader("Buckets", {
       text: "Browse objects, and set who can access them and how long they are kept.",
       actions: [
-        mayCall(session, "ListDeletedObjects") && h("a", { class: "button quiet", href: "#/deleted" }, icon("trash"), "Deleted buckets"),
+        mayCall(session, "ListDeletedObjects") &&
+          h("a", { class: "button quiet", href: "#/deleted" }, icon("trash"), "Deleted buckets"),
         create(),
       ],
     }),

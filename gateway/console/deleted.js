@@ -20,7 +20,10 @@ function restoreButton(session, selection, [label, kind], reload) {
   const restore = () => confirmRestore({ ...selection, missing: true }, reload);
   return (
     mayCall(session, "RestoreObjects") &&
-    button(kind === "main" ? "Restore all" : "Restore", restore, kind, { icon: "history", "aria-label": `Restore ${label}` })
+    button(kind === "main" ? "Restore all" : "Restore", restore, kind, {
+      icon: "history",
+      "aria-label": `Restore ${label}`,
+    })
   );
 }
 
@@ -95,7 +98,8 @@ export async function showRecentlyDeleted(place, session, [bucket = "", ...segme
         restoreButton(session, { bucket, ...selection }, [name, "small"], reload),
       ];
     });
-    const current = !page.isDeletedBucket && h("a", { class: "button", href: linkTo(bucket, path) }, "Show the current objects");
+    const current =
+      !page.isDeletedBucket && h("a", { class: "button", href: linkTo(bucket, path) }, "Show the current objects");
     replace(
       place,
       pageHeader(`Recently deleted in ${bucket}`, { crumbs: CRUMBS, actions: current }),

@@ -74,7 +74,8 @@ const nameList = (lines) =>
  */
 export async function confirmRestore(request, changed, hint = "") {
   const plan = await restoreAll({ ...request, dryRun: true }, () => true);
-  if (plan.restored + plan.removed === 0 && !plan.isRecreated) throw new Error(`Nothing would change.${leftOut(plan)}${hint}`);
+  if (plan.restored + plan.removed === 0 && !plan.isRecreated)
+    throw new Error(`Nothing would change.${leftOut(plan)}${hint}`);
   /** @type {(verb: string, number: number) => string} */
   const deletions = (verb, number) => (request.exact ? ` and ${verb} ${count(number, "newer object")}` : "");
   const progress = h("p", { role: "status" });
@@ -88,12 +89,18 @@ export async function confirmRestore(request, changed, hint = "") {
       plan.points.length > 0 && `${size(plan.bytes)}, from the recovery points of ${plan.points.join(" and ")}. `,
       plan.isRecreated && "The bucket is created again, with its settings. ",
       plan.replaced > 0 && `This replaces newer content in ${count(plan.replaced, "object")}. `,
-      request.missing ? "Nothing that exists is changed. " : !request.exact && "Objects that were created later are kept. ",
+      request.missing
+        ? "Nothing that exists is changed. "
+        : !request.exact && "Objects that were created later are kept. ",
       `Another restore can undo this.${leftOut(plan)}${hint}`,
     ),
     plan.readers.length > 0 && h("p", {}, `Readable by ${plan.readers.join(", ")}.`),
     plan.withheld.length > 0 &&
-      h("p", {}, `Not restored, because they grant access: ${plan.withheld.join(", ")}. \`hayloft bucket restore --with-access\` restores them.`),
+      h(
+        "p",
+        {},
+        `Not restored, because they grant access: ${plan.withheld.join(", ")}. \`hayloft bucket restore --with-access\` restores them.`,
+      ),
     warningList(plan.warnings),
     progress,
   );
@@ -105,7 +112,9 @@ export async function confirmRestore(request, changed, hint = "") {
         progress.textContent = `${done.toLocaleString("en")} of ${count(plan.restored, "object")} restored.`;
         return dialog.open;
       });
-      say(`Restored ${count(restored, "object")}${deletions("deleted", removed)}.${restoreId ? ` Its ID is ${restoreId}.` : ""}`);
+      say(
+        `Restored ${count(restored, "object")}${deletions("deleted", removed)}.${restoreId ? ` Its ID is ${restoreId}.` : ""}`,
+      );
       await changed();
       const unexpected = warnings.filter((warning) => !plan.warnings.includes(warning));
       if (withoutAcl > 0) unexpected.push(`${count(withoutAcl, "object")} came back private, without an ACL.`);
@@ -123,10 +132,13 @@ export async function confirmRestore(request, changed, hint = "") {
 /** @param {Api.NodeRecoveryPoints[]} nodes */
 function undoText(nodes) {
   const newest = nodes.flatMap(({ points, retentionSecs, summary }) =>
-    points.filter(({ isHourly }) => !isHourly).slice(-1).map(({ taken, expiresInSecs }) => ({
-      taken,
-      seconds: expiresInSecs ?? retentionSecs + (summary.nextInSecs ?? 0),
-    })),
+    points
+      .filter(({ isHourly }) => !isHourly)
+      .slice(-1)
+      .map(({ taken, expiresInSecs }) => ({
+        taken,
+        seconds: expiresInSecs ?? retentionSecs + (summary.nextInSecs ?? 0),
+      })),
   );
   const point = newest.sort((a, b) => a.taken.localeCompare(b.taken)).at(-1);
   if (!point) return "This is permanent, because versioning is not enabled and there is no recovery point.";

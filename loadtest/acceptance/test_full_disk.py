@@ -274,9 +274,9 @@ def test_a_read_decides_a_conditional_write_on_a_full_disk(small: NewMachine, ne
     occupy(lyon, 4 * MIB)
     assert parsed(hayloft("status", "--json", "--prefix", lyon.dir))["state"] == "full"
     wait_for(lambda: 0 in [node["metadataPartition"]["available"] for node in paris.ctl("status")["nodes"]])
-    # The gateway counts on nantes, so it sends the write. Only paris stores it, and nobody can tell that it reached no quorum.
+    # The gateway counts on nantes, so it sends the write. Only paris stores it, and its outcome is unknown.
     nantes.daemons["storage"].send_signal(signal.SIGSTOP)
-    with pytest.raises(ClientError, match="ServiceUnavailable.*ran out of space. It is not known whether"):
+    with pytest.raises(ClientError, match=r"ServiceUnavailable.*ran out of space\. It is not known whether"):
         s3.put_object(Bucket="photos", Key="log", Body=b"entry", IfNoneMatch="*")
     assert not is_accepted(s3.put_object, "next", Body=b"entry")
     nantes.stop()

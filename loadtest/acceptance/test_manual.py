@@ -232,7 +232,8 @@ def test_an_effect_must_be_absent_before_its_step_and_present_after_it(
     check: str, step: str, failure: str | None, sandbox: Sandbox
 ) -> None:
     earlier = "<!-- effect: printed earlier -->\n```sh\necho earlier\n```\n"
-    page = f"{earlier}<!-- test: EVENTUALLY_SECONDS={1 if failure else 30} -->\n<!-- effect: {check} -->\n```sh\n{step}\n```\n"
+    patience = f"<!-- test: EVENTUALLY_SECONDS={1 if failure else 30} -->\n"
+    page = f"{earlier}{patience}<!-- effect: {check} -->\n```sh\n{step}\n```\n"
     result = sandbox(manual_pages.script("page", page))
     assert result.returncode == (1 if failure else 0), result.stdout
     assert (failure or "must pass after the step") in result.stdout.rpartition("\n== ")[2]

@@ -52,6 +52,7 @@ def test_each_key_gets_its_last_state_from_any_point_while_a_node_is_down(homes:
     take_point(paris)
     delete(s3, "a/2")
     since = take_point(paris)
+    time.sleep(1)
     delete(s3, "b/1")
     take_point(paris)
     homes[2].stop()
@@ -78,6 +79,19 @@ def test_what_has_existed_for_an_hour_is_restored_without_a_daily_point(paris: M
     assert objects(s3).items() >= files.items()
 
 
+def test_a_restore_does_not_expire_the_overdue_point_that_it_reads(paris: Machine) -> None:
+    restart(paris, disk_mib=1000, recovery_point_interval="100s", recovery_point_retention="1s")
+    wait_healthy(paris)
+    put(s3 := photos(paris), {"first": b"1"})
+    wait_for(lambda: points(paris, "paris"))
+    files = put(s3, {f"{number:03}": os.urandom(30_000) for number in range(100)})
+    time.sleep(10)
+    delete(s3, *files)
+    wait_for(lambda: any(point["isHourly"] and point["expiresInSecs"] == 0 for point in points(paris, "paris")))
+    restore(paris, "--yes")
+    assert objects(s3).items() >= files.items()
+
+
 @pytest.mark.parametrize("versioning", ["off", "on", "suspended"])
 @pytest.mark.parametrize("is_collected", [False, True])
 def test_an_undo_leaves_what_has_changed_since(paris: Machine, versioning: str, is_collected: bool) -> None:
@@ -91,12 +105,13 @@ def test_an_undo_leaves_what_has_changed_since(paris: Machine, versioning: str, 
         s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": status})
 
     def write(key: str, value: bytes | None) -> None:
-        k2v.delete_batch([{"partitionKey": "p", "start": key, "singleItem": True}])
+        token = found.token if (found := k2v.get("p", key)).status != 404 else None
         if value is None:
+            k2v.delete("p", key, token)
             delete(s3, key)
         else:
             put(s3, {key: value})
-            k2v.put("p", key, value)
+            k2v.put("p", key, value, token)
 
     def check(expected: dict[str, bytes]) -> None:
         assert objects(s3) == expected
@@ -224,5 +239,5 @@ def test_the_console_finds_photos_that_were_deleted_three_points_ago(paris: Mach
         page.get_by_role("link", name="Deleted buckets").click()
         page.get_by_role("button", name="Restore gone").click()
         page.get_by_role("dialog").get_by_role("button", name="Restore").click()
-        expect(page.get_by_role("link", name="gone", exact=True)).to_be_visible()
+        expect(page.get_by_role("link", name="Settings of gone")).to_be_visible()
     s3.head_bucket(Bucket="gone")

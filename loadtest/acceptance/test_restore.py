@@ -136,7 +136,7 @@ def test_a_full_cluster_restores(paris: Machine) -> None:
 
 
 @pytest.mark.parametrize("is_versioned", [False, True])
-def test_a_quota_refuses_a_restore_as_a_whole_and_only_if_its_result_is_too_large(paris: Machine, is_versioned: bool) -> None:
+def test_a_quota_refuses_a_restore_only_if_its_result_is_too_large(paris: Machine, is_versioned: bool) -> None:
     old = put(s3 := photos(paris), {"2026/a": b"twenty bytes of data"})
     at = take_point(paris)
     erase(s3)

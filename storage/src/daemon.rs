@@ -50,7 +50,7 @@ use arc_swap::ArcSwapOption;
 use hayloft_common::boxed;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::date::write_iso;
-use hayloft_common::env::Env;
+use hayloft_common::env::{Env, Listener};
 use hayloft_common::file::remove_world_access;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
@@ -146,6 +146,13 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     start_wrapped(parts, |handler| handler).await
 }
 
+fn listen_locally(env: &Env, id: NodeId) -> Option<Box<dyn Listener>> {
+    env.net.listen_local(&local_socket_name(id)).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
+        None
+    })
+}
+
 /// As [`start`], with `wrap` around the handler that peers reach. The simulator uses it to make a node malicious.
 pub async fn start_wrapped(
     mut parts: Parts,
@@ -202,11 +209,7 @@ pub async fn start_wrapped(
     let addr = &parts.rpc_bind_addr;
     let listener = env.net.listen(addr).await;
     let listener = listener.with_context(|| format!("cannot listen on {addr} (rpc_bind_addr)"))?;
-    let local = if parts.rpc_local_socket { env.net.listen_local(&local_socket_name(id)) } else { Ok(None) };
-    let local = local.unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
-        None
-    });
+    let local = parts.rpc_local_socket.then(|| listen_locally(&env, id)).flatten();
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
     let is_unannounced = *addr == StorageConfig::UNANNOUNCED_ADDR && parts.rpc_public_addr.is_none();
     let own_info = PeerInfo {

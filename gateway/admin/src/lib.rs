@@ -372,6 +372,7 @@ impl Admin {
         Ok(response)
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each endpoint")]
     async fn run(&self, endpoint: Endpoint, call: &Call) -> AdminResult<Response<ResponseBody>> {
         match endpoint {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),

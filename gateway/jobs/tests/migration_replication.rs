@@ -513,9 +513,9 @@ async fn a_copy_carries_the_stamp_of_the_last_write_even_if_its_contents_were_th
         let (first_copy, first_write) = stamps().await;
         assert_eq!(first_copy, first_write);
         if is_deleted {
-            world.remove("k").await
+            world.remove("k").await;
         } else {
-            world.write("k", b"B").await
+            world.write("k", b"B").await;
         }
         world.write("k", b"A").await;
         sleep(SETTLE).await;

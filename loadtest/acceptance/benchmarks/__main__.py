@@ -12,7 +12,7 @@ from .clusters import BenchmarkError
 from .full_node import full_node, large_node
 from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
-from .restore import restore, restore_prefix
+from .restore import recently_deleted, restore, restore_prefix
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 MEASUREMENTS = {
@@ -27,6 +27,7 @@ MEASUREMENTS = {
         extract,
         restore,
         restore_prefix,
+        recently_deleted,
         full_node,
         large_node,
     )

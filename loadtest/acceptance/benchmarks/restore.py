@@ -80,3 +80,32 @@ def restore_prefix(plan: Plan) -> Json:
                 growth.append(sum(map(peak_mib, processes)) - before)
             results[str(size)] = {"seconds": statistics.median(seconds), "more_mib": max(growth)}
     return results
+
+
+def received_bytes(pid: int, port: str) -> int:
+    """What a process has received on its open connections to a port."""
+    sockets = run("ss", "--tcp", "--info", "--processes", "--numeric", "--oneline", "dport", "=", f":{port}").splitlines()
+    own = "\n".join(line for line in sockets if f"pid={pid}," in line)
+    return sum(map(int, re.findall(r"bytes_received:(\d+)", own)))
+
+
+def recently_deleted(plan: Plan) -> Json:
+    """Lists 1,000 deletions among a million objects, on one node. Each replica does the same, and sends as much."""
+    lost, upload, points = plan.size(1000, 10), ["--request", "PUT", "--data", "hay"], plan.size(14, 2)
+    with local(plan.work / "cluster", "--storage", 1) as cluster:
+        admin: list[Word] = ["hayloft", "--json", "--cluster", cluster.file]
+        s3, by_role = cluster.endpoint(), {each["role"]: each for each in cluster.info["processes"]}
+        request_each(s3, "files/", range(1000 * lost), *upload)
+        for point in range(points):
+            run(*admin, "recovery-points", "take")
+            request_each(s3, "files/", range(lost + point * lost, 2 * lost + point * lost), *upload)
+            request_each(s3, "files/", range(point * lost // points, (point + 1) * lost // points), "--request", "DELETE")
+        connection, seconds, sent = (by_role["gateway"]["pid"], by_role["storage"]["addr"].rpartition(":")[2]), [], []
+        for _ in range(plan.rounds):
+            began, before = time.monotonic(), received_bytes(*connection)
+            found = json.loads(run(*admin, "bucket", "restore", s3.bucket))["restored"]
+            if found != lost:
+                raise BenchmarkError(f"{found} of {lost} objects were found")
+            seconds.append(time.monotonic() - began)
+            sent.append(received_bytes(*connection) - before)
+    return {"seconds": statistics.median(seconds), "sent_bytes": statistics.median(sent)}

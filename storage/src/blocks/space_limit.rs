@@ -4,8 +4,8 @@
 //! The allowance for small objects lies below the limit.
 
 use crate::budget::{Priority, ROW_COPIES, reserve_of, small_object_allowance, small_rows_allowance};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const UNLIMITED: u64 = u64::MAX;
 
@@ -14,6 +14,9 @@ pub struct SpaceLimit {
     limit: AtomicU64,
     blocks: AtomicU64,
     metadata: AtomicU64,
+    /// The allowance was used up, and half of it is not free yet. A measurement lacks the rows that the metadata mirror has yet to copy, so without
+    /// this it would admit a few more writes every second.
+    is_exhausted: AtomicBool,
 }
 
 /// The reserve from which the allowance for small objects is derived. A small limit must leave most of its space to other data.
@@ -27,7 +30,7 @@ fn large_data_limit(limit: u64) -> u64 {
 
 impl Default for SpaceLimit {
     fn default() -> Self {
-        Self { limit: UNLIMITED.into(), blocks: 0.into(), metadata: 0.into() }
+        Self { limit: UNLIMITED.into(), blocks: 0.into(), metadata: 0.into(), is_exhausted: false.into() }
     }
 }
 
@@ -37,6 +40,17 @@ impl SpaceLimit {
         self.blocks.store(blocks, Relaxed);
         self.metadata.store(metadata, Relaxed);
         self.limit.store(limit.unwrap_or(UNLIMITED), Relaxed);
+        if limit.is_none_or(|limit| self.used() < limit.midpoint(large_data_limit(limit))) {
+            self.is_exhausted.store(false, Relaxed);
+        }
+    }
+
+    /// Whether new data that may use `allowance` of the space for small objects fits.
+    fn admits_data(&self, limit: u64, allowance: u64) -> bool {
+        if self.used() >= limit {
+            self.is_exhausted.store(true, Relaxed);
+        }
+        !self.is_exhausted.load(Relaxed) && self.used() < large_data_limit(limit) + allowance
     }
 
     pub fn limit(&self) -> Option<u64> {
@@ -68,7 +82,7 @@ impl SpaceLimit {
     /// As `claim_block`, for a block of an object whose size is known.
     pub(super) fn claim_block_of(&self, object_bytes: u64, bytes: u64) -> bool {
         let is_allowed = self.limit().is_none_or(|limit| {
-            self.used() < large_data_limit(limit) + small_object_allowance(reserve_below(limit), object_bytes)
+            self.admits_data(limit, small_object_allowance(reserve_below(limit), object_bytes))
         });
         if is_allowed {
             self.blocks.fetch_add(bytes, Relaxed);
@@ -84,17 +98,16 @@ impl SpaceLimit {
     /// Whether rows of this size may be written. The rest of the reserve lies above the limit, so that new data can use all that the host offers.
     pub(crate) fn admits_rows(&self, priority: Priority, bytes: u64) -> bool {
         let Some(limit) = self.limit() else { return true };
-        let bound = match priority {
+        match priority {
             Priority::NewData => {
-                large_data_limit(limit) + small_rows_allowance(reserve_below(limit), priority, bytes)
+                self.admits_data(limit, small_rows_allowance(reserve_below(limit), priority, bytes))
             }
             Priority::Maintenance => {
-                limit.saturating_add(reserve_of(limit) - priority.floor(reserve_of(limit)))
+                self.used() < limit.saturating_add(reserve_of(limit) - priority.floor(reserve_of(limit)))
             }
             // The host may lower the limit to any value, so what frees space has no bound.
-            Priority::Compaction | Priority::Deletion => return true,
-        };
-        self.used() < bound
+            Priority::Compaction | Priority::Deletion => true,
+        }
     }
 
     /// As `claim_rows`, for any priority.
@@ -132,6 +145,10 @@ mod tests {
         }
         while space.claim_block_of(50_000, 50_000) && space.claim_rows(200) {}
         assert!((limit..limit + 51_000).contains(&space.used()) && !space.claim_rows(1));
+        space.update(Some(limit), limit - 100_000, 0);
+        assert!(!space.claim_rows(1), "a lower measurement alone does not end the refusals");
+        space.update(Some(limit), limit - 2_000_000, 0);
+        assert!(space.claim_rows(1));
     }
 
     #[test]

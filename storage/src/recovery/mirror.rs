@@ -71,6 +71,8 @@ struct Inner {
     /// No daily point is taken before this: after one has failed, and for an hour after the node was idle.
     retry_daily_at: Duration,
     hourly_due_at: Option<Duration>,
+    /// When a gateway last read or searched the points.
+    last_read: Option<Duration>,
     /// An hourly point that neither the database nor a catalog lists yet.
     unsaved_point: Option<u64>,
     /// The digest of the roster (the cluster's member list) that was saved with the last state.
@@ -166,6 +168,7 @@ impl Mirror {
             is_first_state: true,
             retry_daily_at: Duration::ZERO,
             hourly_due_at: None,
+            last_read: None,
             unsaved_point: None,
             roster: None,
         };
@@ -518,7 +521,9 @@ impl Mirror {
             partition_bits: cluster.layout().current.bits,
             ..State::default()
         };
-        self.expire_hourly(&mut inner.schedule);
+        if !self.is_being_read(&inner) {
+            self.expire_hourly(&mut inner.schedule);
+        }
         match kind {
             StateKind::Newest => {}
             StateKind::HourlyPoint => inner.schedule.add_hourly(&state),

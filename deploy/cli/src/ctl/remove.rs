@@ -57,7 +57,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     if let Some(members) = &members {
         warn_of_disk_nodes(client, members, &plan.name);
     }
-    if plan.refusal.is_some() || !plan.risks.is_empty() && !(options.force && options.yes) {
+    if plan.refusal.is_some() || !(plan.risks.is_empty() || options.force && options.yes) {
         return Ok(Report { json, text: show_risks(&plan), refusal: Some(describe_refusal(&plan)) });
     }
     if !plan.is_invitation && !plan.keys.is_empty() {

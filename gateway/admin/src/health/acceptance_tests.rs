@@ -10,6 +10,8 @@ use hayloft_gateway_jobs::reseal::Stage;
 use hayloft_proto::admin::{Measure, Unit, WarningDetail};
 use hayloft_proto::message::evidence::Evidence;
 
+type Change = fn(&mut Facts);
+
 /// Three homes with one gateway and one open port, in the zone `z0`.
 fn three_homes() -> Facts {
     let mut facts = with_open_ports(cluster(&[0, 1, 2], 3), &[0]);
@@ -144,7 +146,7 @@ fn a_merged_warning_is_accepted_if_release_0_5_has_accepted_each_part() {
 }
 
 /// Standing risks, each with its text in release 0.5. If one is reworded, its old text moves to `legacy.rs`.
-const RISKS_OF_0_5: &[(fn(&mut Facts), &str)] = &[
+const RISKS_OF_0_5: &[(Change, &str)] = &[
     (|facts| facts.gateway_machines = [("m0".into(), "z0".into())].into(), ONLY_GATEWAY),
     (
         |facts| facts.secret_gateway_zones = [Some("z0".into())].into(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// Nodes with a capacity of 100 GB and large disks, each in its own zone and with a full copy of `stored` GB. Node 5 has joined with `offered` GB.
 fn storing(nodes: u8, stored: u64, offered: u64) -> Facts {
-    let mut facts = cluster(&Vec::from_iter(0..nodes), nodes.into());
+    let mut facts = cluster(&(0..nodes).collect::<Vec<_>>(), nodes.into());
     for n in 0..nodes.into() {
         report(&mut facts, n).used_bytes = Some(stored * GB);
     }

@@ -77,7 +77,8 @@ fn a_peer_reports_the_loss_of_a_node_that_is_down_but_cannot_overrule_it() {
 
 #[test]
 fn only_an_empty_cluster_of_one_machine_reports_foreign_dials() {
-    let changes: [(fn(&mut Facts), bool); 5] = [
+    type Change = fn(&mut Facts);
+    let changes: [(Change, bool); 5] = [
         (|_| {}, true),
         (|facts| facts.stored = Some(StoredData { objects: 1, ..StoredData::default() }), false),
         (|facts| facts.is_recovering = true, false),

@@ -58,8 +58,7 @@ impl Past {
         let ids = |bucket, has_right| {
             keys_with(&keys, bucket, has_right).map(|key| &key.id).collect::<BTreeSet<_>>()
         };
-        let (owners, readers): (fn(Permissions) -> bool, fn(Permissions) -> bool) =
-            (|it| it.owner, |it| it.read);
+        let [owners, readers]: [fn(Permissions) -> bool; 2] = [|it| it.owner, |it| it.read];
         // Buckets without owners belong to the operator. Then no key may gain.
         Ok(ids(former, owners) == ids(present, owners)
             && (!ids(present, owners).is_empty() || ids(present, readers).is_subset(&ids(former, readers))))

@@ -137,7 +137,7 @@ impl Past {
             page.rows.retain(|_| are_missing.next().unwrap_or(false));
         }
         let earlier = self.split_earlier(job, search, &mut page)?;
-        let tasks = page.rows.iter().map(|found| self.restore_object(job, bucket, found)).collect();
+        let tasks = page.rows.iter().map(|found| self.restore_found(job, bucket, found)).collect();
         let record = |index: usize, outcome| {
             let Deletion { row, deleted_ms, .. } = &page.rows[index];
             restored.record_missing(
@@ -151,6 +151,29 @@ impl Past {
         restored.deleted_earlier +=
             earlier.iter().filter(|it| next.as_ref().is_none_or(|next| *it < next)).count() as u64;
         Ok(next)
+    }
+
+    /// A point may expire during the restore, while an earlier one has the same state.
+    async fn restore_found(
+        &self,
+        job: &Job<'_>,
+        bucket: Searched,
+        found: &Deletion<ObjectRow>,
+    ) -> DomainResult<Outcome> {
+        let outcome = self.restore_object(job, bucket, found).await?;
+        if !matches!(outcome, Outcome::Failed(_)) {
+            return Ok(outcome);
+        }
+        let again =
+            self.points.find_deleted::<ObjectRow>(&self.object_query(bucket, &found.row.key, true)).await?;
+        match again
+            .rows
+            .iter()
+            .find(|again| again.row.stamp == found.row.stamp && again.points != found.points)
+        {
+            Some(again) => self.restore_object(job, bucket, again).await,
+            None => Ok(outcome),
+        }
     }
 
     /// Tries each source of the last state.

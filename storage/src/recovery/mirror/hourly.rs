@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// The hours in an interval. One more than a day has leaves time to write the point.
 const HOURS: u64 = 25;
+const MIN_HOLD: Duration = Duration::from_secs(10);
 
 impl Mirror {
     pub(super) fn hour(&self) -> Duration {
@@ -66,6 +67,14 @@ impl Mirror {
             (inner.hourly_due_at, inner.unsaved_point) = (None, Some(state.id));
         }
         false
+    }
+
+    /// Overdue points expire with the next write, which may be the first of the restore that reads them. So they stay for an hour after a read,
+    /// unless twice the usual number has piled up.
+    pub(super) fn is_being_read(&self, inner: &Inner) -> bool {
+        let count = inner.schedule.points.iter().filter(|point| point.is_hourly).count() as u64;
+        count < 2 * HOURS
+            && inner.last_read.is_some_and(|at| self.node.env.now() < at + self.hour().max(MIN_HOLD))
     }
 
     /// Returns whether any point expired.

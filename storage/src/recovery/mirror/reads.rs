@@ -41,6 +41,7 @@ impl Mirror {
     ) -> Result<FindDeletedReply, TablesError> {
         let bits = self.node.control.cluster.layout().current.bits;
         let newest = if self.node.control.planted.has(PlantedBug::NewestPointOnly) { 1 } else { usize::MAX };
+        self.inner.lock().last_read = Some(self.node.env.now());
         let mut attempt = 0;
         loop {
             let copies: Vec<_> = {
@@ -66,6 +67,7 @@ impl Mirror {
         if !inner.schedule.has_point(id) {
             return None;
         }
+        inner.last_read = Some(now);
         if let Some((point, used_at)) = inner.open_points.get_mut(&id) {
             *used_at = now;
             return Some(point.clone());

@@ -230,8 +230,8 @@ fn add(total: &mut RestoredObjects, page: RestoredObjects) {
     for group in page.groups {
         match total.groups.binary_search_by_key(&(&group.day, &group.folder), |it| (&it.day, &it.folder)) {
             Ok(at) => {
-                (total.groups[at].count, total.groups[at].bytes) =
-                    (total.groups[at].count + group.count, total.groups[at].bytes + group.bytes)
+                total.groups[at].count += group.count;
+                total.groups[at].bytes += group.bytes;
             }
             Err(at) => total.groups.insert(at, group),
         }

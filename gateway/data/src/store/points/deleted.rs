@@ -152,7 +152,9 @@ impl Points {
                 deadline = Some(env.now() + env.now().saturating_sub(began).max(MIN_PATIENCE));
             }
         }
-        failures.iter().for_each(|(node, reason)| self.warn(not_used(&self.cluster, *node, reason)));
+        for (node, reason) in &failures {
+            self.warn(not_used(&self.cluster, *node, reason));
+        }
         if fewest(&replies) == 0 {
             return Err(StoreError::Unavailable(
                 "no node with a part of the metadata can search its recovery points".to_owned(),

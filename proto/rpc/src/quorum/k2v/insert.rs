@@ -87,7 +87,9 @@ impl K2v {
         let (layout, mut groups) = (self.cluster.layout(), BTreeMap::<_, Vec<_>>::new());
         for (row, is_value) in rows.iter().zip(are_values) {
             let mut sets = layout.write_sets(layout.partition_of(&row.place)).unwrap_or_default();
-            sets.iter_mut().for_each(|set| set.sort_unstable());
+            for set in &mut sets {
+                set.sort_unstable();
+            }
             groups.entry(sets).or_default().push((row, *is_value));
         }
         // A node may be in every replica set.
