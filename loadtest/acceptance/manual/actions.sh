@@ -93,6 +93,8 @@ start_background_work() {
 }
 # A new object for the replica, and an outage of nantes that lasts long enough for an alert.
 cause_background_work() {
+    # Until the lost node has left the layout, a second outage would cost the quorum.
+    hayloft layout wait
     upload_random for-the-replica 1
     power_cut nantes
     : >/run/webhook

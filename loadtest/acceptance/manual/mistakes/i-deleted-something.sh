@@ -51,6 +51,7 @@ step paris $S 2 "s/--yes/--at $before --yes/"
 serves paris
 
 mistake 'a deleted bucket'
+hayloft recovery-points take
 rclone delete hayloft:photos
 hayloft bucket delete photos --yes
 step paris $S 2
