@@ -60,6 +60,7 @@ healthy
 power_cut lyon
 on lyon sh -ec 'rm -r /mnt/disk1/hayloft; cp -a /mnt/disk2/unplugged/hayloft /mnt/disk1'
 on lyon docker start hayloft
+accept_warning 'Recovery points on lyon'
 whole lyon nantes paris
 hayloft meta snapshot
 on lyon read_disk /mnt/disk1 --bucket photos --prefix later --to /run/later

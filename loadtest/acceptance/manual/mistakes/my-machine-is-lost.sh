@@ -85,11 +85,14 @@ returns paris laptop photos/cat.jpg cat.jpg
 
 mistake 'the lost machine returns, and all reboot'
 turns_up paris lille -e HAYLOFT_PUBLIC_ADDRESS=paris.example.org
-eventually logged lille 'removed from the cluster'
+# It cannot learn of its removal: the only open port leads to the replacement, whose key it does not know.
+replacement=$(admin status | json "next(node['id'] for node in j['nodes'] if node['machine'] == 'paris' and node['isUp'])")
+eventually logged lille "but node $replacement answered"
 reboot paris lyon nantes
 ready paris
 whole lyon nantes paris
 fails works lille
+fails serves lille
 switch_off lille
 
 mistake 'another gateway has survived'
