@@ -58,5 +58,8 @@ mistake 'the loss is accepted on a machine without a gateway, and then twice'
 refused "gateway's machine" step lyon $S 2
 step paris $S 2
 step paris $S 2
+eventually refused 'nodes with its abandoned data are running, and serve nothing' hayloft health --strict
+is_the_survivors_state
+switch_off lille nas
 whole lyon nantes paris
 is_the_survivors_state

@@ -8,8 +8,9 @@ fetch_key
 mistake 'the disk is not mounted'
 install -d -o 10001 /mnt/disk1/hayloft
 step paris $S 1
-sleep 10; docker logs --tail 10 hayloft
-refused 'no data disk|HAYLOFT_NAME|not running' step paris $S 2
+eventually logged paris 'set HAYLOFT_NAME'
+eventually fails is_running paris
+test -z "$(ls -A /mnt/disk1/hayloft)"
 destroy paris
 new_disk paris
 carry_disk lyon
@@ -22,7 +23,7 @@ switch_off paris
 
 mistake 'the second step is skipped'
 step paris $S 1
-eventually logged paris 'If all are lost, run `hayloft recover --last-survivor`'
+eventually logged paris 'recovered from its data disks'
 eventually says 'last-survivor' hayloft status
 fails works paris
 refused 'recover --last-survivor' step paris $S 5
@@ -42,11 +43,14 @@ upload_random on-the-survivor 1
 mistake 'the lost machines return, and the survivor reboots'
 turns_up paris nas -e HAYLOFT_PUBLIC_ADDRESS=paris.example.org
 turns_up nantes app
-eventually logged nas 'removed from the cluster'
+# The old paris does not dial other members at its own address, so it cannot learn of its removal.
+eventually logged nas 'paris.example.org:3901, but another node .* answers there'
+eventually says 'abandoned data are running, and serve nothing: nantes' hayloft status
 reboot paris
 eventually works paris
 returns paris laptop photos/on-the-survivor /run/random
 fails works nas
+fails serves nas
 switch_off nas app
 
 mistake 'the loss and the review are not confirmed'
