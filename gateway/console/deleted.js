@@ -115,7 +115,7 @@ export async function showRecentlyDeleted(place, session, [bucket = "", ...segme
         page.isDeletedBucket && notice("info", "This bucket was deleted. A restore creates it again."),
         warningList(page.warnings),
         rows.length > 0
-          ? table("Deleted objects", ["Name", "State", "~>Size", "~Last seen", ""], rows)
+          ? table("Deleted objects", ["Name", "State", "~>Size", "Last seen", ""], rows)
           : empty("trash", "Nothing is missing here", manualLink("restore", "What can be restored")),
         next ? button("Load more", () => load(entries, next)) : null,
       ),

@@ -37,6 +37,7 @@ async function restoreAll(request, proceed) {
     readers: batches[0]?.readers ?? [],
     withheld: batches[0]?.withheld ?? [],
     restoreId: batches.at(-1)?.restoreId,
+    destination: batches.at(-1)?.destination,
     isRecreated: batches.some((batch) => batch.isRecreated),
     examples: batches.flatMap((batch) => batch.examples ?? []).slice(0, NAMES_SHOWN),
     failed: batches.flatMap((batch) => batch.failed ?? []),
@@ -92,7 +93,7 @@ export async function confirmRestore(request, changed, hint = "") {
       request.missing
         ? "Nothing that exists is changed. "
         : !request.exact && "Objects that were created later are kept. ",
-      `Another restore can undo this.${leftOut(plan)}${hint}`,
+      `A command can undo this.${leftOut(plan)}${hint}`,
     ),
     plan.readers.length > 0 && h("p", {}, `Readable by ${plan.readers.join(", ")}.`),
     plan.withheld.length > 0 &&
@@ -108,13 +109,15 @@ export async function confirmRestore(request, changed, hint = "") {
   const dialog = ask(
     { title, text, action: "Restore", kind: plan.replaced + plan.removed ? "danger" : "main" },
     async () => {
-      const { restored, removed, failed, warnings, withoutAcl, restoreId } = await restoreAll(request, (done) => {
-        progress.textContent = `${done.toLocaleString("en")} of ${count(plan.restored, "object")} restored.`;
-        return dialog.open;
-      });
-      say(
-        `Restored ${count(restored, "object")}${deletions("deleted", removed)}.${restoreId ? ` Its ID is ${restoreId}.` : ""}`,
+      const { restored, removed, failed, warnings, withoutAcl, restoreId, destination } = await restoreAll(
+        request,
+        (done) => {
+          progress.textContent = `${done.toLocaleString("en")} of ${count(plan.restored, "object")} restored.`;
+          return dialog.open;
+        },
       );
+      const undo = restoreId ? ` To undo this: hayloft bucket restore ${destination} --undo ${restoreId}` : "";
+      say(`Restored ${count(restored, "object")}${deletions("deleted", removed)}.${undo}`);
       await changed();
       const unexpected = warnings.filter((warning) => !plan.warnings.includes(warning));
       if (withoutAcl > 0) unexpected.push(`${count(withoutAcl, "object")} came back private, without an ACL.`);

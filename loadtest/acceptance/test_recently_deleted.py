@@ -138,6 +138,18 @@ def test_an_undo_leaves_what_has_changed_since(paris: Machine, versioning: str, 
     check(old | {"edited": b"edited", "later": b"later"})
 
 
+def test_an_undo_without_its_point_changes_nothing(paris: Machine) -> None:
+    files = put(s3 := photos(paris), {"deleted": b"1", "replaced": b"2"})
+    at = take_point(paris)
+    delete(s3, "deleted")
+    put(s3, {"replaced": b"3"})
+    time.sleep(1)
+    command = undo_command(restore(paris, "--at", at, "--yes"))
+    release: list[Word] = ["recovery-points", "release", "--after", at, "--yes", "--recovery-key-file", paris.recovery_key]
+    assert "cannot be undone" in paris.run(*release).stderr
+    assert "can no longer be undone" in paris.run(*command).stderr and objects(s3) == files
+
+
 def test_an_interrupted_restore_prints_its_undo(paris: Machine) -> None:
     put(s3 := photos(paris), {f"{number:04}": b"x" for number in range(1500)})
     take_point(paris)
@@ -169,7 +181,9 @@ def test_a_restore_grants_nothing_unless_asked(paris: Machine) -> None:
     assert "anyone" in restore(paris, "--with-access")
     assert "without their ACLs" in restore(paris, "--yes")
     assert keys(s3) == ["diary", "shared"] and not is_public(paris, "shared") and not is_public(paris, "diary")
-    restore(paris, "--at", at, "--with-access", "--yes")
+    for words in ([], ["--yes"]):
+        text = restore(paris, "--at", at, "--with-access", *words)
+        assert "anyone" in text and "Access that returns" in text and "1 objects get their ACLs back" in text
     assert is_public(paris, "diary") and len(s3.get_object_acl(Bucket="photos", Key="shared")["Grants"]) == 2
 
 
@@ -183,6 +197,13 @@ def test_objects_do_not_go_to_whoever_has_taken_the_name(paris: Machine) -> None
     for words in (["--at", at], ["--at", "now"], []):
         refusal = restore(paris, *words, "--yes", code=1)
         assert '"all"' in refusal and '"other"' in refusal and "--to-bucket" in refusal and not keys(other)
+    (former,) = paris.ctl("bucket", "deleted")["buckets"]
+    done = restore(paris, "--yes", bucket=former["id"])
+    assert "Nothing to restore" in restore(paris, "--yes", bucket=former["id"])
+    (restored,) = (bucket["Name"] for bucket in owner.list_buckets()["Buckets"])
+    assert objects(owner, restored) == files and len(paris.ctl("bucket", "list")) == 2
+    paris.ctl(*undo_command(done))
+    assert not keys(owner, restored)
     owner.create_bucket(Bucket="mine")
     restore(paris, "--to-bucket", "mine", "--yes")
     assert objects(owner, "mine") == files

@@ -121,6 +121,15 @@ pub struct RestoredObjects {
     /// The bucket's settings that `withAccess` would restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<String>,
+    /// The bucket's settings that `withAccess` restores. An undo leaves them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub granted: Vec<String>,
+    /// The name of the bucket that is written, if it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
+    /// Restored objects that get an ACL back, which may admit more than `readers`.
+    #[serde(default)]
+    pub with_acl: u64,
     /// Restored objects whose ACL `withAccess` would have restored.
     #[serde(default)]
     pub without_acl: u64,

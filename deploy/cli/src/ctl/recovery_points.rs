@@ -309,6 +309,16 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
     let mut preview = points_table(names, &selected.success).to_string();
     preview +=
         "Recently deleted data may not be counted as retained yet, so more can be lost than is shown.\n";
+    let trigger = |point| id_and_time(point).ok().and_then(|(id, _)| Trigger::of(id));
+    if selected
+        .success
+        .values()
+        .flat_map(|node| &node.points)
+        .any(|point| trigger(point) == Some(Trigger::Restore))
+    {
+        preview +=
+            "A restore that has replaced or deleted objects cannot be undone without the point before it.\n";
+    }
     for (id, error) in &selected.error {
         let _ = writeln!(preview, "{} keeps its points: {}", names.label(*id), printable(error));
     }

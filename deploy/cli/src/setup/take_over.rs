@@ -6,6 +6,7 @@ use super::{local_api, redundant, reinstall};
 use crate::ctl::{Connection, Signer};
 use hayloft_common::env::Env;
 use hayloft_common::errln;
+use hayloft_proto::admin::Node;
 use hayloft_proto::roster::{Clients, RecoveryKey, Roster, Statement};
 use std::time::Duration;
 
@@ -67,7 +68,8 @@ pub(super) async fn finish(
     let mut signer = Signer::with_key(&client, key.clone()).await?;
     let (nodes, roster) = (client.status().await?.nodes, signer.roster().clone());
     anyhow::ensure!(is_synced_from_nodes(&roster), NoContact);
-    if let Some(removal) = reinstall::lost_gateways(&roster, gateway) {
+    let removal = reinstall::lost_gateways(&roster, gateway);
+    if removal.is_some() {
         // The removal would void the admission of a node that this roster lacks.
         let mut in_layout = nodes.iter().filter(|node| node.role.is_some());
         let has_contact = in_layout.clone().any(|node| node.is_up && !local_nodes.contains(&node.id));
@@ -76,27 +78,32 @@ pub(super) async fn finish(
                 && in_layout.all(|node| roster.member(node.id).is_some() || roster.is_removed(node.id)),
             NoContact
         );
-        let name = roster.member(gateway).map(|member| &member.name);
-        for old in nodes
-            .iter()
-            .filter(|node| node.machine.as_ref() == name && !node.removed && !local_nodes.contains(&node.id))
-        {
-            anyhow::ensure!(
-                !old.is_up,
-                "the machine that this one would replace is still running: stop one of the two"
-            );
-            if let Some(&by) = local_nodes.first() {
-                signer.sign(&Statement::Replace { node: old.id, by })?;
-                outcome.add_line(format!(
-                    "Its node takes over the role of the lost node {}, and refills from the others.",
-                    old.id.short()
-                ));
-            }
+    }
+    // After a theft, the machine may have been removed from another one first. Its node then still has its role.
+    let name = roster.member(gateway).map(|member| &member.name);
+    let is_lost = |node: &&Node| {
+        let is_unreplaced =
+            if node.removed { node.role.is_some() && lacks_key(machine) } else { removal.is_some() };
+        is_unreplaced && node.machine.as_ref() == name && !local_nodes.contains(&node.id)
+    };
+    for old in nodes.iter().filter(is_lost) {
+        anyhow::ensure!(
+            old.removed || !old.is_up,
+            "the machine that this one would replace is still running: stop one of the two"
+        );
+        if let Some(&by) = local_nodes.first() {
+            signer.sign(&Statement::Replace { node: old.id, by })?;
+            outcome.add_line(format!(
+                "Its node takes over the role of the lost node {}, and refills from the others.",
+                old.id.short()
+            ));
         }
-        signer.sign(&removal)?;
+    }
+    if let Some(removal) = &removal {
+        signer.sign(removal)?;
         outcome.add_line(review_notice(signer.roster()));
         outcome.changes.push("removed the lost gateway".into());
-    } else if lacks_key(machine) {
+    } else if lacks_key(machine) && !nodes.iter().any(|node| is_lost(&node)) {
         outcome.add_line(
             "No lost gateway has this machine's name, so none was replaced: follow `hayloft status`.",
         );

@@ -67,7 +67,7 @@ fn left_behind(facts: &Facts, nodes: &[NodeId]) -> Option<Problem> {
     let (first, choice) = (nodes.first()?, facts.choices.in_force().next()?);
     let names: Vec<String> = nodes.iter().map(|id| facts.cli_name(*id)).collect();
     let advice = format!(
-        "The cluster has continued without them since {}. Keep their disks until you miss nothing, then empty those machines and run \
+        "The cluster has continued without them since {}. Keep their disks until you miss nothing, then switch them off. To replace them, run \
          `hayloft invite {} --replace --apply`. To go back to them instead, and give up what was written here since, run {}.",
         write_iso(choice.signed_ms),
         names.join(" "),

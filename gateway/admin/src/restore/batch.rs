@@ -3,8 +3,8 @@
 use super::Restoring;
 use super::cursor::Cursor;
 use super::past::{explain, points_read};
-use crate::AdminResult;
 use crate::audit::record_object;
+use crate::{AdminError, AdminResult};
 use hayloft_common::boxed;
 use hayloft_common::schema::Quotas;
 use hayloft_common::worker::Host as _;
@@ -25,6 +25,7 @@ pub(super) struct Sources {
     pub(super) is_recreated: bool,
     pub(super) readers: Option<Vec<String>>,
     pub(super) withheld: Vec<String>,
+    pub(super) granted: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -60,14 +61,18 @@ async fn count_earlier(
     Ok(next)
 }
 
-/// Adds a step to the growth. After the last, it fails unless the whole restore fits the quotas.
-async fn check_quota(
-    past: &Past,
-    job: &Job<'_>,
-    cursor: &mut Cursor,
-    (done, next): &Step,
-) -> DomainResult<()> {
+fn lost_point() -> AdminError {
+    let text = "this restore can no longer be undone, because the recovery point from before it was released or has expired, or its nodes are down";
+    AdminError::conflict("Conflict", text)
+}
+
+/// Checks a step of the dry run that precedes some restores. After the last, it fails unless the whole restore fits the quotas.
+async fn check_step(past: &Past, job: &Job<'_>, cursor: &mut Cursor, (done, next): &Step) -> AdminResult<()> {
     let Some((growth, bucket)) = cursor.growth.as_mut().zip(job.destination) else { return Ok(()) };
+    if job.restore.undoes.is_some() {
+        cursor.growth.take_if(|_| next.is_none());
+        return if done.failed.is_empty() { Ok(()) } else { Err(lost_point()) };
+    }
     *growth = [0, 1].map(|n| growth[n].saturating_add(done.growth[n]));
     if next.is_none() {
         past.check_quota(bucket, *growth).await?;
@@ -103,7 +108,7 @@ impl Restoring<'_> {
             undoes: self.undoes,
         };
         let (env, cluster) = (admin.gateway.env().clone(), admin.membership.cluster().clone());
-        let undo = Undo::new(env, cluster, cursor.undo.clone()).with_id(cursor.id);
+        let undo = Undo::new(env, cluster, cursor.undo.clone()).with_id(cursor.id).lazy_if(request.missing);
         let job = Job {
             restore,
             source,
@@ -116,6 +121,13 @@ impl Restoring<'_> {
         let has_quotas = job.destination.is_some_and(|bucket| bucket.row.quotas.value != Quotas::default());
         if self.is_first && restore.fits_quota && has_quotas && !sources.is_recreated && self.undoes.is_none()
         {
+            cursor.growth = Some([0; 2]);
+        }
+        if self.is_first && self.undoes.is_some() && job.past.is_none() {
+            // Without its point, an undo is refused as a whole if the restore has replaced or deleted anything that versions lack.
+            if request.exact && !self.has_versions {
+                return Err(lost_point());
+            }
             cursor.growth = Some([0; 2]);
         }
         let readers = match job.destination.filter(|_| self.is_first && sources.readers.is_none()) {
@@ -150,18 +162,20 @@ impl Restoring<'_> {
             undo_at: undo_ms.map(date::iso),
             readers,
             withheld: sources.withheld.clone(),
+            granted: sources.granted.clone(),
+            destination: job.destination.map(|bucket| bucket_name(&bucket.row)),
             warnings,
             next: next.map(|position| Cursor { position, ..cursor.clone() }.encode()),
             ..counts(done)
         })
     }
 
-    /// Under a quota, a dry run of the whole restore comes first, so that it is refused before it changes anything.
+    /// If a restore may be refused, a dry run of all of it comes first, so that the refusal precedes any change.
     async fn advance(&self, past: &Past, job: &Job<'_>, cursor: &mut Cursor) -> AdminResult<Step> {
         if cursor.growth.is_some() && !job.restore.dry_run {
             let dry_run = Job { restore: &Restore { dry_run: true, ..job.restore.clone() }, ..*job };
             let checked = step(past, &dry_run, cursor).await.map_err(|error| explain(past, error))?;
-            check_quota(past, job, cursor, &checked).await?;
+            check_step(past, job, cursor, &checked).await?;
             if checked.1.is_some() {
                 self.call.record_no_change();
                 return Ok((Restored::default(), checked.1));
@@ -173,14 +187,12 @@ impl Restoring<'_> {
         }
         let stepped = step(past, job, cursor).await.map_err(|error| {
             // A batch of objects fails only if it has changed nothing, but one of K2V items can fail midway.
-            if job.undo.is_some_and(|undo| undo.outcome().is_some())
-                && !matches!(cursor.position, Position::Objects { .. })
-            {
+            if !job.restore.dry_run && !matches!(cursor.position, Position::Objects { .. }) {
                 self.call.record_begun();
             }
             explain(past, error)
         })?;
-        check_quota(past, job, cursor, &stepped).await?;
+        check_step(past, job, cursor, &stepped).await?;
         let done = &stepped.0;
         if !job.restore.dry_run {
             self.call.record_counts([
@@ -269,6 +281,7 @@ fn counts(done: Restored) -> RestoredObjects {
         deleted_earlier: done.deleted_earlier,
         only_in_points: done.only_in_points,
         without_acl: done.without_acl,
+        with_acl: done.with_acl,
         restored: done.objects,
         removed: done.removed,
         replaced: done.replaced,

@@ -25,7 +25,7 @@ pub(super) struct Cursor {
     pub(super) id: Option<RestoreId>,
     #[serde(default)]
     pub(super) search: Option<Search>,
-    /// The growth so far, until the whole restore is known to fit the quotas.
+    /// The growth so far, while a dry run checks the whole restore.
     #[serde(default)]
     pub(super) growth: Option<[i64; 2]>,
     #[serde(default)]

@@ -18,6 +18,7 @@ use hayloft_proto::roster::retired_keys;
 use std::sync::Arc;
 
 const FOLDER_PAGE: usize = 200;
+const MAX_TIMES: usize = 8;
 
 impl Admin {
     #[boxed]
@@ -187,11 +188,19 @@ pub(super) fn explain(past: &Past, error: DomainError) -> AdminError {
 
 pub(super) fn no_point(past: &Past, bucket: &str) -> AdminError {
     let times: Vec<_> = past.points.times().into_iter().map(date::iso).collect();
+    // The oldest is the remedy for a time that is too early.
+    let times = if times.len() > MAX_TIMES {
+        [&times[..1], &times[times.len() - MAX_TIMES + 1..]].concat()
+    } else {
+        times
+    };
     let advice = match times.join(", ") {
         list if list.is_empty() => {
             "No point exists: `hayloft recovery-points` shows when the next is due".to_owned()
         }
-        list => format!("Check the name, or choose one of {list}"),
+        list => format!(
+            "Check the name with `hayloft bucket list` and `hayloft bucket deleted`, or choose one of {list}"
+        ),
     };
     let warnings = past
         .points

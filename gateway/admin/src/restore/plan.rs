@@ -202,6 +202,10 @@ impl Restoring<'_> {
             // The bucket may only have been renamed.
             sources.source = past.existing(cursor.recreated.unwrap_or(earlier)).await?.map(Arc::new);
         }
+        if sources.source.is_none() && request.to_bucket_id.is_none() {
+            sources.source = past.successor_of(earlier).await?.map(Arc::new);
+            cursor.recreated = sources.source.as_ref().map(|source| source.id());
+        }
         let successor = sources.source.as_ref().map(|source| source.id());
         if successor == Some(earlier) || request.to_bucket_id.is_some() {
             return Ok(());
@@ -231,10 +235,13 @@ impl Restoring<'_> {
             let access = access.map_err(|error| explain(past, error))?;
             if !request.with_access {
                 sources.withheld = access;
-            } else if !access.is_empty() && !request.dry_run {
+                return Ok(());
+            }
+            if !access.is_empty() && !request.dry_run {
                 self.call.record_begun();
                 self.call.record_counts([("access settings restored", access.len() as u64)]);
             }
+            sources.granted = access;
         }
         Ok(())
     }

@@ -467,6 +467,7 @@ pub struct Restored {
     pub growth: [i64; 2],
     /// Restored objects that had an ACL, and did not get it back.
     pub without_acl: u64,
+    pub with_acl: u64,
     /// Objects that points have, and that the deciding versions lack.
     pub only_in_points: u64,
     /// Missing objects that are not restored, because they were deleted before the requested time.

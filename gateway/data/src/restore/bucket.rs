@@ -138,8 +138,32 @@ impl Past {
                 control.add_global_alias(id, &name).await.map(drop),
             )?;
         }
+        if control.bucket_row(id).await?.names().is_empty() {
+            let name = spare_name(former);
+            self.warn_if_refused(
+                &format!("The name {name}"),
+                control.add_global_alias(id, &name).await.map(drop),
+            )?;
+        }
         let row = control.bucket_row(id).await?;
         Ok(Bucket { name: bucket_name(&row), row })
+    }
+
+    /// The bucket that an earlier restore may have created for `former`, so that a repeat creates no second one.
+    #[boxed]
+    pub async fn successor_of(&self, former: BucketId) -> DomainResult<Option<Bucket>> {
+        let names =
+            self.control_row::<BucketRow>(&former.0).await?.map(|row| row.names()).unwrap_or_default();
+        for name in [spare_name(former)].into_iter().chain(names) {
+            match self.control.bucket_access(None, &name, true).await {
+                Ok(found) if self.has_same_owners(former, found.bucket.id()).await? => {
+                    return Ok(Some((*found.bucket).clone()));
+                }
+                Ok(_) | Err(DomainError::NoSuchBucket { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn warn_if_refused(&self, what: &str, result: DomainResult<()>) -> DomainResult<()> {
@@ -151,6 +175,11 @@ impl Past {
         }
         Ok(())
     }
+}
+
+/// For a restored bucket whose own names are taken. Clients cannot reach a bucket without a name.
+fn spare_name(former: BucketId) -> String {
+    format!("restored-{former}")
 }
 
 /// Leaves out the records of background jobs, a migration, and snapshots, whose versions are gone.

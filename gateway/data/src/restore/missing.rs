@@ -137,12 +137,13 @@ impl Past {
             page.rows.retain(|_| are_missing.next().unwrap_or(false));
         }
         let earlier = self.split_earlier(job, search, &mut page)?;
+        let parent = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
         let tasks = page.rows.iter().map(|found| self.restore_found(job, bucket, found)).collect();
         let record = |index: usize, outcome| {
             let Deletion { row, deleted_ms, .. } = &page.rows[index];
             restored.record_missing(
                 &row.key,
-                (*deleted_ms, subfolder(prefix, &row.key).unwrap_or(prefix)),
+                (*deleted_ms, subfolder(prefix, &row.key).unwrap_or(parent)),
                 outcome,
             );
         };

@@ -68,6 +68,8 @@ pub struct Undo {
     /// `None` while the cluster has members that cannot name a point after it.
     id: Option<RestoreId>,
     point: OnceCell<Result<u64, NoPoint>>,
+    /// Writes that destroy nothing take no point.
+    is_lazy: bool,
     reader: OnceCell<Points>,
     newer_writes: AtomicU64,
 }
@@ -76,7 +78,7 @@ impl Undo {
     /// `earlier` is the [`Undo::outcome`] of the previous batch.
     pub fn new(env: Env, cluster: Arc<Cluster>, earlier: Option<Result<u64, NoPoint>>) -> Self {
         let (point, reader) = (OnceCell::new_with(earlier), OnceCell::new());
-        Self { env, cluster, id: None, point, reader, newer_writes: 0.into() }
+        Self { env, cluster, id: None, is_lazy: false, point, reader, newer_writes: 0.into() }
     }
 
     #[must_use]
@@ -84,7 +86,13 @@ impl Undo {
         Self { id, ..self }
     }
 
-    /// `None` if nothing was written.
+    /// For a restore whose caller undoes it by its marks, and never by returning to its time.
+    #[must_use]
+    pub fn lazy_if(self, is_lazy: bool) -> Self {
+        Self { is_lazy, ..self }
+    }
+
+    /// `None` if no point was needed.
     pub fn outcome(&self) -> Option<Result<u64, NoPoint>> {
         self.point.get().cloned()
     }
@@ -106,6 +114,9 @@ impl Undo {
     /// Takes the point, unless the nodes would refuse a write like `sample`: a point retains whatever is deleted to make space. Without a
     /// point, only writes that destroy nothing may proceed.
     pub(crate) async fn prepare<R: Row>(&self, is_destructive: bool, sample: &R) -> DomainResult<()> {
+        if self.is_lazy && !is_destructive {
+            return Ok(());
+        }
         let take = || async {
             let placement = placement_hash_of(&sample.partition_key());
             space::check(&self.cluster, &placement, &[row_bytes(sample)]).await.map_err(to_store_error)?;

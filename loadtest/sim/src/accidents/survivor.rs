@@ -157,7 +157,9 @@ async fn lose_machines(world: &World, plan: &Plan, lost: &[HostId]) {
             sleep(RECONNECT_TIME).await;
         }
     }
-    lost.iter().for_each(|host| world.crash(*host, true, 0));
+    for &host in lost {
+        world.crash(host, true, 0);
+    }
     world.stop(plan.survivor).await;
     if let Some(image) = image {
         world.restore(plan.survivor, &image);

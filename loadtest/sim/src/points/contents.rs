@@ -7,15 +7,20 @@ use crate::world::World;
 use crate::{inspect, shares};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::{BlockRefRow, TableId};
 use hayloft_storage::blocks::{Location, RetainedCopy};
 use hayloft_storage::disk::Disk;
 use hayloft_storage::meta::{KeyRange, Space, View};
 use hayloft_storage::recovery::{self, Catalog, OnDamage, State, StateView};
+use hayloft_storage::tables::{Tables, stored::Stored};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) struct Point {
     pub(super) host: HostId,
     pub(super) id: u64,
+    pub(super) is_hourly: bool,
     /// The node's metadata when it took the point.
     pub(super) model: Arc<dyn View>,
 }
@@ -52,6 +57,30 @@ impl Point {
         Ok(())
     }
 
+    /// The blocks that only awaited collection. An hourly point does not keep them.
+    pub(super) fn unused_blocks(&self, world: &World) -> anyhow::Result<BTreeSet<Hash>> {
+        if !self.is_hourly {
+            return Ok(BTreeSet::new());
+        }
+        let tables = Tables::new(world.knobs.partition_bits);
+        let mut unused: BTreeSet<Hash> = inspect::index(&*self.model)?.into_keys().collect();
+        for (key, value) in inspect::rows_of(&*self.model, TableId::BlockRef)? {
+            let reference: BlockRefRow =
+                Stored::parse(TableId::BlockRef, &key, &value)?.decode_short(&key)?;
+            let (table, sort_key) = reference.owner.row(reference.version);
+            let key = tables.key(&reference.owner.partition_key(), &sort_key);
+            let owner = self.model.get(Space::Table(table), key.as_bytes())?;
+            let is_live = owner
+                .map(|value| Stored::parse(table, key.as_bytes(), &value))
+                .transpose()?
+                .is_none_or(|owner| owner.live);
+            if !reference.deleted && is_live {
+                unused.remove(&reference.block);
+            }
+        }
+        Ok(unused)
+    }
+
     /// Checks that the node still stores every block of the point. A copy must be indexed or marked as retained, because compaction erases all other
     /// copies.
     fn check_blocks(&self, ctx: &SimContext) -> anyhow::Result<()> {
@@ -60,9 +89,11 @@ impl Point {
         if world.losses(host).has_lost_disk || world.needs_restart(host) {
             return Ok(());
         }
-        let (engine, mut lost) = (&*node.rows.engine, 0);
+        let (engine, unused, mut lost) = (&*node.rows.engine, self.unused_blocks(world)?, 0);
         for (block, expected_at) in inspect::index(&*self.model)? {
-            if shares::stored_share(world, host, engine, &block)?.covers(expected_at.share()) {
+            if unused.contains(&block)
+                || shares::stored_share(world, host, engine, &block)?.covers(expected_at.share())
+            {
                 continue;
             }
             let mut retained = Vec::new();

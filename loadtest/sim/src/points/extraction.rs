@@ -276,6 +276,7 @@ impl<'a> Extraction<'a> {
         let mut stored_bytes = 0;
         for block in blocks {
             let shares = intact.clone().map(|point| match world.losses(point.host).flipped_bits {
+                _ if point.unused_blocks(world)?.contains(&block.hash) => Ok(Share::Nothing),
                 0 => indexed_share(&*point.model, &block.hash),
                 // The bytes of a disconnected disk cannot be examined.
                 _ if world.needs_restart(point.host) => Ok(Share::Nothing),

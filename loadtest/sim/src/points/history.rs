@@ -72,7 +72,12 @@ impl NodeHistory {
         // protected until the promotion.
         let encoded_id = codec::msgpack(&[], &id);
         let records_point = |view: &Arc<dyn View>| matches!(view.get(Space::Node, recovery::KEY), Ok(Some(record)) if memchr::memmem::find(&record, &encoded_id).is_some());
-        Some(Point { host: self.host, id, model: candidates.into_iter().find(records_point)? })
+        Some(Point {
+            host: self.host,
+            id,
+            is_hourly: guarantee.is_hourly,
+            model: candidates.into_iter().find(records_point)?,
+        })
     }
 
     /// Returns the points whose retention ends before the next poll, and forgets them.

@@ -38,7 +38,7 @@ pub struct RestoreOptions {
     /// Restore only objects and K2V partition keys with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Restore only this object
+    /// Restore only this object. Write --object=KEY if it begins with a dash
     #[arg(long = "object", alias = "key", value_name = "KEY", conflicts_with = "prefix")]
     key: Option<String>,
     /// Write into this bucket instead, which must exist
@@ -127,12 +127,13 @@ pub(super) async fn run(client: &Client, options: &RestoreOptions) -> anyhow::Re
     if let Some(command) = options.undo_command(&total, options.exact) {
         warn(&format!("the restore is incomplete. To undo this: {command}"));
     }
+    let uncounted = if is_refused { "" } else { ". Its last batch may have changed up to a thousand more" };
     let repeat = match options.at.as_ref().filter(|_| total.at.is_some() && !total.is_of_missing) {
         Some(_) => format!("repeat it with --at {}", fixed_time(&total)),
         None => "repeat it".to_owned(),
     };
     Err(error.context(format!(
-        "the restore stopped after {} objects, and has deleted {} newer ones; {repeat} to continue",
+        "the restore stopped after {} objects, and has deleted {} newer ones{uncounted}; {repeat} to continue",
         total.restored, total.removed
     )))
 }
@@ -224,6 +225,9 @@ fn add(total: &mut RestoredObjects, page: RestoredObjects) {
     total.restore_id = total.restore_id.take().or(page.restore_id);
     total.readers = total.readers.take().or(page.readers);
     total.withheld.extend(page.withheld);
+    total.granted.extend(page.granted);
+    total.destination = total.destination.take().or(page.destination);
+    total.with_acl += page.with_acl;
     total.deleted_earlier += page.deleted_earlier;
     total.only_in_points += page.only_in_points;
     total.without_acl += page.without_acl;

@@ -24,6 +24,13 @@ impl RestoreOptions {
             bucket.map_or_else(|| printable(&self.bucket).into_owned(), bucket_label),
             self.heading(total)
         );
+        if let Some(name) = total
+            .destination
+            .as_ref()
+            .filter(|name| self.to_bucket.is_some() || bucket.is_none() && **name != self.bucket)
+        {
+            writeln!(text, "Into the bucket {}.", printable(name))?;
+        }
         text += &groups(total);
         for example in &total.examples {
             let action = match example.action {
@@ -43,6 +50,7 @@ impl RestoreOptions {
             (_, 0) if total.is_recreated => {
                 text += "It had no such objects at that time: restore an earlier one to get them.\n";
             }
+            (_, 0) if !total.granted.is_empty() => text += "Only the bucket's access settings change.\n",
             (false, 0) => text += "Nothing to restore: 0 objects would change.\n",
             (true, 0) if total.failed.is_empty() => text += "Nothing to restore: 0 objects would change.\n",
             (true, _) => writeln!(text, "Restored {restored} objects and deleted {removed} newer ones.")?,
@@ -57,10 +65,11 @@ impl RestoreOptions {
                 "Size: {size}. Replacing newer content: {replaced}. Newer and kept: {kept}. Unchanged: {unchanged}."
             )?;
         }
-        if restored > 0 || total.is_recreated || !total.withheld.is_empty() {
+        let changes_bucket = total.is_recreated || !total.granted.is_empty();
+        if self.undo.is_none() && (restored > 0 || changes_bucket || !total.withheld.is_empty()) {
             text += &access(total);
         }
-        if !self.yes && (restored + removed > 0 || total.is_recreated) {
+        if !self.yes && (restored + removed > 0 || changes_bucket) {
             text += "Nothing was changed: repeat the command with --yes to do it.\n";
         }
         if let Some(command) =
@@ -72,22 +81,21 @@ impl RestoreOptions {
         if self.undo.is_none() {
             text += &hints(bucket, total);
         }
-        let is_empty_bucket = total.is_recreated && self.prefix.is_empty() && self.key.is_none();
+        let is_empty_bucket = changes_bucket && self.prefix.is_empty() && self.key.is_none();
         // The preview of a wrong time has found the objects, and names a better one.
         let has_advice =
             !self.yes && (total.still_deleted.is_some() || total.deleted_earlier + total.only_in_points > 0);
         let refusal = if !total.failed.is_empty() {
-            Some(format!(
-                "{} objects were not restored. Try another time, or repeat this when all nodes are up",
-                total.failed.len()
-            ))
+            Some(format!("{} objects were not restored. The reason is given for each", total.failed.len()))
         } else if let Some(id) = self.undo.filter(|_| restored + removed == 0) {
             Some(format!(
-                "nothing that the restore {id} has written is still there: check its ID and its bucket"
+                "nothing that the restore {id} has written is still there: it was undone already, or the ID or the bucket is wrong"
             ))
         } else if restored + removed == 0 && total.unchanged == Some(0) && !is_empty_bucket && !has_advice {
             let cause = if total.deleted_earlier + total.only_in_points > 0 {
                 "the matching objects did not exist at that time"
+            } else if total.is_of_missing && kept == 0 {
+                "no earlier object matches: check the spelling of the prefix or key, and any warning above"
             } else if kept > 0 {
                 "the matching objects were last written before the requested time: give --at a time before they were overwritten"
             } else {
@@ -118,7 +126,8 @@ impl RestoreOptions {
     }
 
     pub(super) fn undo_command(&self, total: &RestoredObjects, may_have_deleted: bool) -> Option<String> {
-        let command = self.command(self.to_bucket.as_ref().unwrap_or(&self.bucket));
+        let command =
+            self.command(total.destination.as_ref().or(self.to_bucket.as_ref()).unwrap_or(&self.bucket));
         let Some(id) = &total.restore_id else {
             // A cluster with members before 0.6 can only go back in time. That reverts later writes too, so it is previewed.
             return total.undo_at.as_ref().map(|at| format!("{command} --at {at} --exact"));
@@ -176,6 +185,19 @@ impl RestoreOptions {
                 "Recovery points have {count} objects whose versions were deleted for good. Add --from-points to restore them too."
             );
         }
+        let point = total
+            .points
+            .as_ref()
+            .and_then(|points| points.used.last())
+            .filter(|point| Some(*point) < total.at.as_ref());
+        if let Some(point) = point.filter(|_| total.kept > 0 && !total.has_versions && self.undo.is_none()) {
+            let option = if self.exact { " --exact" } else { "" };
+            let _ = writeln!(
+                text,
+                "{} objects were written after the recovery point, and are kept. If the damage began earlier, use --at {point}{option}.",
+                total.kept
+            );
+        }
         if total.is_of_missing && total.restored == 0 && total.kept > 0 {
             text += "Some objects were overwritten. To get their earlier content, give --at a time before that, such as --at 2h.\n";
         }
@@ -211,6 +233,12 @@ fn access(total: &RestoredObjects) -> String {
             "Not restored, because they grant access: {}. Add --with-access to restore them.",
             total.withheld.join(", ")
         );
+    }
+    if !total.granted.is_empty() {
+        let _ = writeln!(text, "Access that returns, and that an undo leaves: {}.", total.granted.join(", "));
+    }
+    if total.with_acl > 0 {
+        let _ = writeln!(text, "{} objects get their ACLs back, which can make them public.", total.with_acl);
     }
     if total.without_acl > 0 {
         let _ = writeln!(

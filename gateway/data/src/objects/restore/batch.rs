@@ -29,6 +29,7 @@ pub(crate) struct Change {
     /// As [`Restored::growth`].
     pub(crate) growth: [i64; 2],
     pub(crate) lacks_acl: bool,
+    pub(crate) has_acl: bool,
 }
 
 impl Change {
@@ -41,19 +42,20 @@ impl Change {
         };
         let size = |size: Option<u64>| i64::try_from(size.unwrap_or(0)).unwrap_or(i64::MAX);
         let growth = [i64::from(after.is_some()) - i64::from(before.is_some()), size(after) - size(before)];
-        Self { action, bytes: after.unwrap_or(0), growth, lacks_acl: false }
+        Self { action, bytes: after.unwrap_or(0), growth, lacks_acl: false, has_acl: false }
     }
 }
 
 impl Restored {
     pub(crate) fn record(&mut self, key: &str, outcome: Outcome) {
         match outcome {
-            Outcome::Changed(Change { action, bytes, growth, lacks_acl }) => {
+            Outcome::Changed(Change { action, bytes, growth, lacks_acl, has_acl }) => {
                 *if action == RestoreAction::Delete { &mut self.removed } else { &mut self.objects } += 1;
                 self.replaced += u64::from(action == RestoreAction::Replace);
                 self.bytes += bytes;
                 self.growth = [0, 1].map(|n| self.growth[n].saturating_add(growth[n]));
                 self.without_acl += u64::from(lacks_acl);
+                self.with_acl += u64::from(has_acl);
                 if self.examples.len() < MAX_EXAMPLES {
                     self.examples.push((key.to_owned(), action));
                 }

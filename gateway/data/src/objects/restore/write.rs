@@ -119,9 +119,13 @@ impl Objects {
         // An object with the same bytes may have other metadata or tags. Listings do not show these.
         let similar = present
             .filter(|present| (&present.version.etag, present.version.size) == (&wanted.etag, wanted.size));
-        let Some(bucket) = job.destination.filter(|_| !job.restore.dry_run || similar.is_some()) else {
+        // Only the source shows whether an ACL returns, which a preview must say.
+        if job.restore.dry_run
+            && similar.is_none()
+            && (!job.restore.with_access || job.restore.undoes.is_some())
+        {
             return Ok(Outcome::Changed(change));
-        };
+        }
         let (source, past) = match (origin, job.source, job.past) {
             (Origin::Version(name), Some(source), _) => (self.listed_version(source, key, name).await?, None),
             (Origin::Point, _, Some(past)) => {
@@ -137,15 +141,16 @@ impl Objects {
             job.restore.with_access && !job.is_into_other || self.rows.has_bug(PlantedBug::RestoreKeepsAcls);
         let mut metadata = restorable(&source, with_acl);
         change.lacks_acl = !job.is_into_other && metadata.acl() != source.metadata().acl();
-        if let Some(similar) = similar
+        change.has_acl = metadata.acl() != AccessList::default();
+        if let Some((similar, bucket)) = similar.zip(job.destination)
             && let Some(current) = self.listed_version(bucket, key, similar.name).await?
             && metadata.is_equivalent(&restorable(&current, with_acl))
         {
             return Ok(Outcome::Unchanged);
         }
-        if job.restore.dry_run {
+        let Some(bucket) = job.destination.filter(|_| !job.restore.dry_run) else {
             return Ok(Outcome::Changed(change));
-        }
+        };
         let marked = self.prepare_write(job, bucket, key, present).await?;
         let lock = self.control.settings(bucket.id()).await?.get::<ObjectLock>()?;
         metadata.set_lock(Lock {
