@@ -78,6 +78,11 @@ printed_token() { grep -oP '\b[0-9a-f]{24}\.[0-9a-f]{64}\b' $OUTPUT; }
 is_replicated() { returns app offsite replica/for-the-replica /run/random; }
 # wan_bytes HOME rx|tx: what has crossed its router.
 wan_bytes() { on "$1-router" ip -s -j link show wan | json "j[0]['stats64']['$2']['bytes']"; }
+# has_dialled MACHINE HOME: a connection from that machine passes the home's open port.
+has_dialled() {
+    on "$2-router" conntrack --dump --proto tcp --state ESTABLISHED --orig-port-dst 3901 --orig-src "$(getent hosts "$1.example.org" | cut -d' ' -f1)" |
+        matches ASSURED
+}
 # reads_locally HOME: far less than the 3 MB of the pictures crosses its router.
 reads_locally() {
     local before

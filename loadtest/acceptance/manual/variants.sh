@@ -11,8 +11,8 @@ for friend in lyon nantes; do
 done
 
 echo "== ${SECONDS}s A full node refuses new data, and still serves reads and deletions. The owner cannot override a host's limit"
-upload_random expendable 1
-for friend in lyon nantes; do on $friend hayloft capacity 1M; done
+upload_random expendable 10
+for friend in lyon nantes; do on $friend hayloft capacity 10M; done
 has_capacity lyon 500e9
 eventually answers 507 paris laptop photos/refused -T /run/sample
 serves paris
