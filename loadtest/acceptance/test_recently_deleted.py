@@ -79,17 +79,23 @@ def test_what_has_existed_for_an_hour_is_restored_without_a_daily_point(paris: M
     assert objects(s3).items() >= files.items()
 
 
-def test_a_restore_does_not_expire_the_overdue_point_that_it_reads(paris: Machine) -> None:
-    restart(paris, disk_mib=1000, recovery_point_interval="100s", recovery_point_retention="1s")
+def test_an_overdue_hourly_point_stays_while_it_is_read(paris: Machine) -> None:
+    restart(paris, disk_mib=1000, recovery_point_interval="10s", recovery_point_retention="600s")
     wait_healthy(paris)
     put(s3 := photos(paris), {"first": b"1"})
     wait_for(lambda: points(paris, "paris"))
-    files = put(s3, {f"{number:03}": os.urandom(30_000) for number in range(100)})
-    time.sleep(10)
-    delete(s3, *files)
-    wait_for(lambda: any(point["isHourly"] and point["expiresInSecs"] == 0 for point in points(paris, "paris")))
-    restore(paris, "--yes")
-    assert objects(s3).items() >= files.items()
+
+    def hourly_after_a_write() -> list[str]:
+        put(s3, {"first": os.urandom(8)})
+        return [point["id"] for point in points(paris, "paris") if point["isHourly"]]
+
+    wait_for(hourly_after_a_write)
+    oldest, end = hourly_after_a_write()[0], time.time() + 22
+    while time.time() < end:
+        paris.run("bucket", "restore", "photos")
+        assert oldest in hourly_after_a_write()
+        time.sleep(1)
+    wait_for(lambda: oldest not in hourly_after_a_write())
 
 
 @pytest.mark.parametrize("versioning", ["off", "on", "suspended"])
@@ -230,7 +236,8 @@ def test_ransomware_on_a_disk_that_is_70_percent_full(small: NewMachine) -> None
     assert objects(s3) == files
     release = shlex.split(re.findall("`hayloft (recovery-points release --after [^`]*)`", advice())[0])
     paris.ctl(*release, "--yes", "--recovery-key-file", paris.recovery_key)
-    wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(40 * MIB)), 90)
+    wait_for(lambda: shutil.disk_usage(paris.dir).free > 80 * MIB, 90)
+    wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(40 * MIB)))
     assert objects(s3).items() >= files.items() and points(paris, "paris")
 
 

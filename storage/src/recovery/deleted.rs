@@ -261,9 +261,10 @@ impl Search<'_> {
             let stored = Stored::parse(TableId::Object, key, value)?;
             let row: ObjectRow = stored.decode_short(key)?;
             if let Some((old, new)) = row.live().zip(now.live()).filter(|(old, new)| old.id != new.id) {
-                // A version that is replaced stays in its bucket.
+                // A version that is replaced stays in its bucket, and what a restore has replaced is no loss.
                 let row = found(key, &stored.short, Some(point.id), new.modified_ms);
-                return Ok((!old.id.is_versioned()).then_some(DeletedRow { is_replaced: true, ..row }));
+                return Ok((!old.id.is_versioned() && new.id.restore_mark().is_none())
+                    .then_some(DeletedRow { is_replaced: true, ..row }));
             }
         }
         Ok(None)

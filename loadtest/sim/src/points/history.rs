@@ -126,13 +126,7 @@ impl NodeHistory {
         }
         for (id, guarantee) in &mut self.guarantees {
             let (workers, is_hourly) = (&world.knobs.workers, guarantee.is_hourly);
-            let later = status
-                .points
-                .iter()
-                .skip_while(|point| is_hourly && point.id != *id)
-                .filter(|point| point.id != *id);
-            let is_followed =
-                later.into_iter().any(|point| is_hourly || point.is_daily && new.contains(&point));
+            let is_followed = new.iter().any(|point| point.id != *id && (is_hourly || point.is_daily));
             // An hourly point that only memory lists is lost in a restart. The state that it names stays on the disks.
             let is_unsaved = is_hourly
                 && guarantee.sequence.is_none()
