@@ -87,7 +87,7 @@ mistake 'the lost machine returns, and all reboot'
 turns_up paris lille -e HAYLOFT_PUBLIC_ADDRESS=paris.example.org
 # It cannot learn of its removal: the only open port leads to the replacement, whose key it does not know.
 replacement=$(admin status | json "next(node['id'] for node in j['nodes'] if node['machine'] == 'paris' and node['isUp'])")
-eventually logged lille "but node $replacement answered"
+eventually says "${replacement:0:16} paris no role DOWN" on lille hayloft status
 reboot paris lyon nantes
 ready paris
 whole lyon nantes paris
