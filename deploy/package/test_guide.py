@@ -1,8 +1,8 @@
 """Runs every command of the guide as its pages print it, with the release's image, in homes behind NAT routers.
 
-The pages are read like the rest of the manual (`loadtest/acceptance/manual_pages.py`). In `manual/` there, `containers.sh` builds
-the machines, and `actions.sh` and `checks.sh` have the functions that markers call. `mistakes/` has a script for each emergency.
-Run by `deploy/scripts/test.sh packages`, as root.
+The pages are read like the rest of the manual (`loadtest/acceptance/manual_pages.py`). In `manual/` there, `containers.sh`
+builds the machines, and `actions.sh` and `checks.sh` have the functions that markers call. `mistakes/` has a script for
+each emergency. Run by `deploy/scripts/test.sh packages`, as root.
 """
 
 import os
@@ -60,7 +60,8 @@ def functions() -> str:
         for path in sorted(GUIDE.glob("*.md"))
         for section, number, commands in manual_pages.numbered_steps(path.read_text())
     ]
-    return "\n".join([*((SUPPORT / file).read_text() for file in ("actions.sh", "checks.sh")), *join, "declare -A STEPS", *steps])
+    support = [(SUPPORT / file).read_text() for file in ("actions.sh", "checks.sh")]
+    return "\n".join([*support, *join, "declare -A STEPS", *steps])
 
 
 def script(names: list[str]) -> str:
@@ -100,7 +101,8 @@ def test_routine_operation(tmp_path: pathlib.Path) -> None:
 
 def test_promises_without_a_command(tmp_path: pathlib.Path) -> None:
     several_disks = manual_pages.script("space", manual_pages.section(page("space"), "Use several disks in one machine"))
-    run("\n".join([script(SETUP), f"use_several_disks() {{\n{several_disks}}}", (SUPPORT / "variants.sh").read_text()]), tmp_path)
+    variants = (SUPPORT / "variants.sh").read_text()
+    run("\n".join([script(SETUP), f"use_several_disks() {{\n{several_disks}}}", variants]), tmp_path)
 
 
 @pytest.mark.parametrize("is_theft", [False, True], ids=["accidents", "thefts"])

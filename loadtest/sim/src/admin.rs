@@ -1,6 +1,7 @@
 //! The real admin API of a simulated gateway, called without a socket.
 
 use super::log::FAULT;
+use super::options::{Bug, planted};
 use super::world::{RunningGateway, World};
 use bytes::Bytes;
 use hayloft_common::config::Secret;
@@ -43,7 +44,12 @@ impl AdminFailure {
 /// more but cannot test expiry.
 pub(super) fn gateway_on_cluster_time(world: &World, daemon: &RunningGateway) -> (Env, Arc<Gateway>) {
     let env = with_cluster_time(daemon.env.clone(), daemon.membership.clone());
-    let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };
+    // The other bugs of gateways are for the workloads, which use a running gateway.
+    let of_restores = world.bug.filter(|bug| matches!(bug, Bug::RestoreKeepsAcls | Bug::UndoRewinds));
+    let domain = DomainConfig {
+        planted: of_restores.map_or(PlantedBugs::default(), planted),
+        ..world.knobs.domain.clone()
+    };
     let store = Arc::new(ClusterStore::new(daemon.membership.cluster().clone(), &domain));
     (env.clone(), Gateway::new(env, store, domain))
 }

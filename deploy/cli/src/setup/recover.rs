@@ -106,7 +106,11 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     let Installer { machine, outcome, .. } = &mut installer;
     if options.replace {
         recovered = Recovered::SameNode;
-        if is_running && (take_over::is_waiting(machine) || has_lost_gateway(machine)) {
+        if is_running
+            && (take_over::is_waiting(machine)
+                || has_lost_gateway(machine)
+                || take_over::has_unreplaced_node(machine))
+        {
             let key = key()?;
             errln!("Waiting for the other machines to connect.");
             let finished =

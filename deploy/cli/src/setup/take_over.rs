@@ -6,8 +6,10 @@ use super::{local_api, redundant, reinstall};
 use crate::ctl::{Connection, Signer};
 use hayloft_common::env::Env;
 use hayloft_common::errln;
+use hayloft_common::id::NodeId;
 use hayloft_proto::admin::Node;
-use hayloft_proto::roster::{Clients, RecoveryKey, Roster, Statement};
+use hayloft_proto::machines::replacements;
+use hayloft_proto::roster::{Clients, MemberRole, RecoveryKey, Roster, Statement};
 use std::time::Duration;
 
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +55,23 @@ pub(super) fn has_lost_gateway(machine: &Machine) -> bool {
         .is_some_and(|(roster, own)| reinstall::lost_gateways(roster, own).is_some())
 }
 
+/// The removed nodes with the name of `gateway` that nothing replaces. After a theft, the machine may have been removed from another one first.
+fn unreplaced_nodes(roster: &Roster, gateway: NodeId) -> Vec<NodeId> {
+    let (name, replaced) = (roster.member(gateway).map(|member| &member.name), replacements(roster));
+    let namesakes = roster
+        .removed_members()
+        .filter(|member| member.role == MemberRole::Storage && Some(&member.name) == name);
+    namesakes.map(|member| member.id).filter(|id| !replaced.contains_key(id)).collect()
+}
+
+pub(super) fn has_unreplaced_node(machine: &Machine) -> bool {
+    machine
+        .roster
+        .as_ref()
+        .zip(machine.gateway.id())
+        .is_some_and(|(roster, own)| !unreplaced_nodes(roster, own).is_empty())
+}
+
 /// Takes the steps that need another node's roster: revokes the machine's lost gateway, and gives the newest keys to the new one.
 pub(super) async fn finish(
     machine: &mut Machine,
@@ -79,11 +98,14 @@ pub(super) async fn finish(
             NoContact
         );
     }
-    // After a theft, the machine may have been removed from another one first. Its node then still has its role.
     let name = roster.member(gateway).map(|member| &member.name);
+    let unreplaced = unreplaced_nodes(&roster, gateway);
     let is_lost = |node: &&Node| {
-        let is_unreplaced =
-            if node.removed { node.role.is_some() && lacks_key(machine) } else { removal.is_some() };
+        let is_unreplaced = if node.removed {
+            node.role.is_some() && unreplaced.contains(&node.id)
+        } else {
+            removal.is_some()
+        };
         is_unreplaced && node.machine.as_ref() == name && !local_nodes.contains(&node.id)
     };
     for old in nodes.iter().filter(is_lost) {

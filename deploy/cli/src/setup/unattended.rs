@@ -190,7 +190,8 @@ impl Settings {
         let is_container_id = host.len() == 12 && host.bytes().all(|byte| byte.is_ascii_hexdigit());
         anyhow::ensure!(
             has_disks || self.name.is_some() || !is_container_id,
-            "set HAYLOFT_NAME to the name of the lost machine. `hayloft status` on any other machine shows it"
+            "set HAYLOFT_NAME to the name of the lost machine. `hayloft status` on any other machine shows it. If a data disk has survived, check \
+             that it is mounted: none has Hayloft data"
         );
         let own_file = Some(self.dir.join(local::RECOVERY_KEY)).filter(|file| file.exists());
         let options = RecoverOptions {
@@ -239,7 +240,9 @@ impl Settings {
 
     /// Takes those steps, if the recovery key is still supplied.
     pub(crate) async fn take_over(&self) -> anyhow::Result<()> {
-        if self.has_recovery_key() && self.needs_takeover()? {
+        if self.has_recovery_key()
+            && (self.needs_takeover()? || take_over::has_unreplaced_node(&self.machine()?))
+        {
             let (key, mut outcome) =
                 (recovery_key::read(self.recovery_key_file.as_deref())?, Outcome::new(&Instance::default()));
             take_over::finish(&mut self.machine()?, &key, &mut outcome).await?;
