@@ -139,7 +139,10 @@ impl Sources {
 
     fn view_of(&self, state: &State) -> Arc<StateView> {
         let copies = self.catalogs.iter().filter_map(|(disk, catalog)| {
-            Some((disk.clone(), catalog.states.iter().find(|copy| copy.id == state.id)?.clone()))
+            Some((
+                disk.clone(),
+                catalog.states.iter().find(|copy| (copy.id, copy.node) == (state.id, state.node))?.clone(),
+            ))
         });
         Arc::new(StateView::open(&copies.collect::<Vec<_>>(), OnDamage::Skip))
     }

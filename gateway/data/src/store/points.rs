@@ -27,7 +27,7 @@ use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::k2v::{ReadK2vIndex, ReadK2vIndexReply};
-use hayloft_proto::message::point::{AtPoint, PointCoverage, ReadPointCoverage, Trigger};
+use hayloft_proto::message::point::{AtPoint, NODE_BITS, PointCoverage, ReadPointCoverage, Trigger};
 use hayloft_proto::message::recovery::{ReadRecovery, RecoveryStatus};
 use hayloft_proto::message::table::{
     ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
@@ -99,7 +99,7 @@ fn not_used(cluster: &Cluster, node: NodeId, reason: &dyn std::fmt::Display) -> 
 }
 
 impl Points {
-    /// Chooses among the points up to `last_ms`. `pinned` has the [`Points::ids`] of an earlier batch. Two round trips.
+    /// Chooses among the points up to `last_ms`. `pinned` has the [`Points::ids`] of an earlier batch, or a restore's `point_before`. Two round trips.
     ///
     /// A point that a command has caused comes last, unless `last_ms` is its time. It would hide whatever was deleted before that command.
     pub async fn choose(
@@ -123,10 +123,11 @@ impl Points {
             .any(|point| Trigger::of(point.id).is_some() && point.taken_ms == last_ms);
         let ask = |(node, status): (NodeId, Result<RecoveryStatus, RpcError>)| async move {
             let status = status?;
-            let eligible = status
-                .points
-                .iter()
-                .filter(|point| pinned.map_or(point.taken_ms <= last_ms, |ids| ids.contains(&point.id)));
+            let eligible = status.points.iter().filter(|point| {
+                pinned.map_or(point.taken_ms <= last_ms, |ids| {
+                    [point.id, point.id & !NODE_BITS].iter().any(|id| ids.contains(id))
+                })
+            });
             let is_preferred = |id| names_automatic || Trigger::of(id).is_none();
             let Some((_, taken_ms, id)) =
                 eligible.map(|point| (is_preferred(point.id), point.taken_ms, point.id)).max()

@@ -26,7 +26,6 @@ use anyhow::{Context as _, ensure};
 use contents::Point;
 use hayloft_common::schema::TableId;
 use hayloft_proto::admin::Endpoint;
-use hayloft_proto::message::point::Trigger;
 use hayloft_storage::meta::Space;
 use history::NodeHistory;
 use parking_lot::Mutex;
@@ -101,14 +100,11 @@ impl Monitor {
 
     /// Extracts from `point` alone, or together with a random point of some other nodes.
     fn extract(&self, point: Point, random: &mut StdRng) -> anyhow::Result<()> {
-        // The points before a restore have the same ID on all nodes, so that ID selects all of them.
-        let shared_id =
-            |point: &Point| Some(point.id).filter(|id| Trigger::of(*id) == Some(Trigger::Restore));
-        let (host, id, mut points) = (point.host, shared_id(&point), vec![point]);
+        let (host, mut points) = (point.host, vec![point]);
         let probability = if random.random_bool(0.5) { 0.7 } else { 0.0 };
         for (other, node) in self.nodes.lock().iter().enumerate() {
             if other != host && random.random_bool(probability) {
-                points.extend(node.points().filter(|other| shared_id(other) == id).choose(random));
+                points.extend(node.points().choose(random));
             }
         }
         extraction::check(&self.ctx, &points).map(drop)

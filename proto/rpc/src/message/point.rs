@@ -54,11 +54,14 @@ pub enum EnsurePoint {
     BeforeBucketDeletion {
         unchanged_ms: u64,
     },
-    /// As `BeforeRestore`, but the point gets the ID [`point_before`], so that the restore's undo finds it. Nodes before 0.6 cannot decode this.
+    /// As `BeforeRestore`, but the point's ID begins with [`point_before`], so that the restore's undo finds it. Nodes before 0.6 cannot decode this.
     Before(RestoreId),
 }
 
-/// The ID of every node's point before a restore.
+/// The bits of a point's ID in which the nodes' points before one restore differ. An extraction takes states with the same ID for copies.
+pub const NODE_BITS: u64 = 0xffff;
+
+/// The ID of the points before a restore, without [`NODE_BITS`].
 pub fn point_before(restore: RestoreId) -> u64 {
     Trigger::Restore.point_id(restore.number() << Trigger::RANDOM_BITS)
 }

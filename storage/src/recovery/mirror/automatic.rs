@@ -48,7 +48,9 @@ impl Mirror {
         };
         let schedule = self.inner.lock().schedule.clone();
         let id = match request {
-            EnsurePoint::Before(restore) => point_before(restore),
+            EnsurePoint::Before(restore) => {
+                point_before(restore) | u64::from(u16::from_be_bytes([self.node.id.0[0], self.node.id.0[1]]))
+            }
             _ => match self.reusable_point(&self.inner.lock(), max_age_ms) {
                 Some(id) => return Ok(id),
                 None => trigger.point_id(self.node.env.random_u64()),
