@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(home_links distance thin_uplink photos memory stores one_node tls block_size encryption one_client contention writes migration wan outage recovery extract restore restore_prefix recently_deleted full_node large_node page)
+sections=(home_links distance thin_uplink photos retire memory stores one_node tls block_size encryption one_client contention writes migration wan outage recovery extract restore restore_prefix recently_deleted full_node large_node page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -70,6 +70,7 @@ tls() { python_section tls; }
 extract() { python_section extract; }
 restore() { python_section restore; }
 restore_prefix() { python_section restore_prefix; }
+retire() { python_section retire; }
 recently_deleted() { python_section recently_deleted; }
 full_node() { python_section full_node; }
 large_node() { python_section large_node; }

@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "Disk {{ $labels.path }} of {{ $labels.instance }} is offline or not accepting writes"
           description: "Its data is being re-replicated from other nodes."
+      - alert: HayloftDiskErrors
+        expr: "delta(hayloft_disk_errors[1d]) > 0"
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "Disk {{ $labels.path }} of {{ $labels.instance }} has new errors"
+          description: "Check its cable and its SMART values. If the count keeps rising, replace it."
       - alert: HayloftDiskNearlyFull
         expr: "hayloft_disk_avail_bytes / hayloft_disk_total_bytes < 0.05"
         for: 10m

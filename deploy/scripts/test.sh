@@ -195,6 +195,8 @@ simulator)
     RUSTDOCFLAGS="--deny warnings" compile doc --no-deps -p hayloft-loadtest-sim
     step "more seeds of each workload"
     cargo test --profile checked --locked -p hayloft-loadtest --test all -- --ignored sim_seeds sim_planted
+    step "a month of an idle disk"
+    cargo test --profile checked --locked -p hayloft-storage --test all -- --ignored disk_sleep
     step "new seeds"
     first=$(date +%s)
     # The program that the tests have built. `cargo run` would select other features, and compile everything again.

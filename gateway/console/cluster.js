@@ -2,7 +2,7 @@
 
 import { act, mayCall, read } from "./api.js";
 import { h, update } from "./dom.js";
-import { count, size } from "./format.js";
+import { count, duration, size } from "./format.js";
 import { healthWarnings, readHealth } from "./health.js";
 import { addMachine, replaceMachine } from "./machine-add.js";
 import { conversionNotice, kindOf, nextSteps, otherMachinesCard, removalButton, reviewCard } from "./machines.js";
@@ -99,13 +99,45 @@ function acceptDiskButton({ id, name }, path) {
   return button("Use a new disk", accept, "small", { "aria-label": `Use a new disk at ${path} on ${name}` });
 }
 
+/** @param {string} name */
+function diskLabel(name) {
+  return h("span", { class: "path", title: name }, h("bdi", {}, name));
+}
+
+/** @param {Api.DiskDetail} detail */
+function diskHistory({ usedBytes, errors, lastError, lastScrubMs }) {
+  const scrub = lastScrubMs
+    ? `scrubbed ${duration(Math.max(0, (Date.now() - lastScrubMs) / 1000))} ago`
+    : "not scrubbed yet";
+  const faults = errors ? h("span", { class: "bad" }, `${count(errors, "error")} (last: ${lastError})`) : "no errors";
+  return h("p", {}, h("small", {}, `${size(usedBytes)} used · `, faults, ` · ${scrub}`));
+}
+
 /**
  * @param {string} name
- * @param {Api.DiskSpace & {trouble?: string | null}} disk
+ * @param {Api.DiskDetail} detail
+ */
+function retiringRow(name, detail) {
+  const { usedBytes, secsLeft, obstacle } = detail;
+  const estimate = typeof secsLeft === "number" ? `, about ${duration(Math.max(1, secsLeft))}` : "";
+  return h(
+    "li",
+    {},
+    diskLabel(name),
+    h("small", {}, `Retiring: ${size(usedBytes)} left${estimate}`),
+    obstacle && h("p", { class: "bad" }, `Stuck: ${obstacle}. `, manualLink("disks#retire-a-disk", "Retire a disk")),
+    diskHistory(detail),
+  );
+}
+
+/**
+ * @param {string} name
+ * @param {Api.DiskSpace & Partial<Api.Disk>} disk
  * @param {HTMLElement | false} [remedy]
  */
-function diskRow(name, { available, total, trouble }, remedy) {
-  const label = h("span", { class: "path", title: name }, h("bdi", {}, name));
+function diskRow(name, { available, total, trouble, detail }, remedy) {
+  const label = diskLabel(name);
+  if (detail?.isRetiring && !detail.isOffline) return retiringRow(name, detail);
   if (trouble)
     return h(
       "li",
@@ -120,6 +152,7 @@ function diskRow(name, { available, total, trouble }, remedy) {
         " ",
         remedy,
       ),
+      detail && diskHistory(detail),
     );
   return h(
     "li",
@@ -127,6 +160,7 @@ function diskRow(name, { available, total, trouble }, remedy) {
     label,
     h("small", {}, `${size(available)} free of ${size(total)}`),
     meter(total - available, total, `Space used on ${name}`),
+    detail && diskHistory(detail),
   );
 }
 
@@ -179,7 +213,7 @@ function machineLine({ node, gateway, bridgeOnly, witness, pending }, gateways) 
  * @param {View} view
  */
 function nodeDetail(node, { health, session }) {
-  const { id, state, disks = [], metadataPartition: metadata } = node;
+  const { id, state, disks = [], retiredDisks = [], metadataPartition: metadata } = node;
   if (node.removed) {
     return h(
       "div",
@@ -213,9 +247,13 @@ function nodeDetail(node, { health, session }) {
       diskRow(
         disk.path,
         disk,
-        disk.trouble?.startsWith("failed") && mayCall(session, "AcceptDisk") && acceptDiskButton(node, disk.path),
+        disk.trouble?.startsWith("failed") &&
+          disk.detail?.isListed !== false &&
+          mayCall(session, "AcceptDisk") &&
+          acceptDiskButton(node, disk.path),
       ),
     ),
+    retiredDisks.map((path) => h("li", {}, diskLabel(path), h("small", {}, "Retired: safe to remove"))),
     metadata && diskRow("Metadata", metadata),
   );
 }

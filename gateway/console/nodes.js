@@ -92,7 +92,8 @@ function stateOf(node, health) {
   if (node.removed) return REMOVED;
   const trouble = STATES[health.nodes?.find(({ id }) => id === node.id)?.state ?? (node.isUp ? "up" : "down")];
   if (trouble) return trouble;
-  if (node.disks?.some((disk) => disk.trouble)) return { tone: "warn", text: "Disk problem", isUp: true };
+  if (node.disks?.some((disk) => disk.trouble && !(disk.detail?.isRetiring && !disk.detail.isOffline)))
+    return { tone: "warn", text: "Disk problem", isUp: true };
   return node.draining ? { tone: "info", text: "Draining", isUp: true } : { tone: "good", text: "Up", isUp: true };
 }
 

@@ -6,6 +6,7 @@
 //! - Another node *adopts* them. It takes only the blocks, and gets its rows from its peers, so that deleted rows cannot reappear.
 
 use crate::blocks::{self, DiskConfig, DiskId, Identity, OpenError};
+use crate::daemon::IDENTITY_FILE;
 use crate::data_disks::known_disks;
 use crate::disk::{Disk, RealDisk};
 use crate::layout_store::{ForceError, ForcedLoss, stored_state};
@@ -16,7 +17,7 @@ use crate::workers::repair::block_scan;
 use crate::workers::repair::resync_queue::ADOPTING_KEY;
 use crate::workers::{Background, WorkerError};
 use hayloft_common::codec;
-use hayloft_common::config::StorageConfig;
+use hayloft_common::config::{DataDir, StorageConfig};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_proto_rpc::roster::{escrow, identity};
@@ -141,6 +142,30 @@ impl MirroredNode {
 /// The configured disks that have a marker file. Disks with an unreadable marker are omitted; opening the block store reports them.
 fn used_disks(config: &StorageConfig) -> impl Iterator<Item = UsedDisk> {
     config.data_dir.iter().filter_map(|dir| UsedDisk::at(&dir.path).ok().flatten())
+}
+
+/// Corrects the `node` numbers in `data_dir` by the disks' markers, because mount points can be swapped. Blocks its thread.
+pub fn match_disks_to_nodes(config: &StorageConfig) -> StorageConfig {
+    let (nodes, mut matched) = (config.nodes(), config.clone());
+    if nodes.len() < 2 {
+        return matched;
+    }
+    let id_and_number = |node: &StorageConfig| {
+        let key = identity::Identity::read(&node.metadata_dir.join(IDENTITY_FILE), true).ok()?;
+        Some((key.id(), node.data_dir.first()?.node))
+    };
+    let numbers: BTreeMap<NodeId, u8> = nodes.iter().filter_map(id_and_number).collect();
+    let owner = |dir: &DataDir| numbers.get(&UsedDisk::at(&dir.path).ok()??.owner.node).copied();
+    let (owners, dirs): (Vec<_>, _) = (config.data_dir.iter().map(owner).collect(), &mut matched.data_dir);
+    for (index, number) in owners.iter().enumerate().filter_map(|(index, owner)| Some((index, (*owner)?))) {
+        // Only entries that trade places are corrected. A number that was changed by hand precedes `accept-disk`.
+        let vacated =
+            (0..dirs.len()).find(|other| dirs[*other].node == number && owners[*other] != Some(number));
+        if let Some(vacated) = vacated.filter(|_| dirs[index].node != number) {
+            dirs[vacated].node = std::mem::replace(&mut dirs[index].node, number);
+        }
+    }
+    matched
 }
 
 /// The key of the node that owns the configured disks, if the cluster secret decrypts its escrowed copy.

@@ -1,6 +1,7 @@
 //! `hayloft-storage`: reads its configuration file and runs a storage node until SIGTERM or Ctrl-C. Its sub-commands work
 //! on a node that is stopped.
 
+use crate::adoption::match_disks_to_nodes;
 use crate::blocks::MARKER;
 use crate::daemon::{self, Accepted};
 use crate::data_disks::Rebuilt;
@@ -154,7 +155,15 @@ async fn run_selected(arguments: &Arguments, loaded: Loaded<StorageConfig>) -> a
             hayloft_common::config::variables::report_for_daemon();
             let log_filter = telemetry.log_filter_handle();
             let live_config = loaded.follow(&env, move |log| log_filter.change(log));
-            process::run(live_config, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
+            process::run(
+                live_config,
+                arguments.config.clone(),
+                bandwidth_file,
+                hosting_file,
+                env.clone(),
+                stop_signal(),
+            )
+            .await
         }
         Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
         Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),
@@ -172,7 +181,7 @@ async fn run_selected(arguments: &Arguments, loaded: Loaded<StorageConfig>) -> a
 
 fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
     let (file, mut problems) = (file.display(), Vec::new());
-    for node in config.nodes() {
+    for node in match_disks_to_nodes(config).nodes() {
         problems.extend(daemon::check(&node)?);
     }
     for problem in &problems {
@@ -217,7 +226,7 @@ fn release_points(config: &StorageConfig, before_ms: Option<u64>, yes: bool) -> 
 }
 
 async fn rebuild_indexes(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {
-    for node in config.nodes() {
+    for node in match_disks_to_nodes(config).nodes() {
         rebuild_index(&node, env).await?;
     }
     Ok(())

@@ -126,6 +126,12 @@ impl Running {
         } else if let Err(error) = complete_copy::record_stop(&self.background).await {
             tracing::warn!(%error, "cannot record that the metadata mirror has every acknowledged write");
         }
+        // Without the lock, which the disk monitor keeps while it waits for a disk that hangs.
+        if let Err(error) =
+            disk_monitor::save_records(&self.node, &mut None, self.node.blocks.store.records()).await
+        {
+            tracing::warn!(%error, "cannot store the last errors of the data disks");
+        }
         if let Err(error) = self.background.recovery.flush().await {
             tracing::warn!(%error, "the metadata mirror lacks the last changes until the next start");
         }
@@ -336,7 +342,7 @@ fn start_workers(background: &Arc<Background>) {
     workers::start(background, BlockScan::default());
     workers::start(background, Compaction::default());
     workers::start(background, MetadataCompaction);
-    workers::start(background, Rebalance);
+    workers::start(background, Rebalance::default());
     workers::start(background, MetadataMirror);
     workers::start(background, RetainedBlocks::default());
     workers::start(background, Trim::new(&*background.node.rows.engine));
@@ -478,7 +484,7 @@ fn node_of_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<(StorageC
     let resolved = path.canonicalize().ok();
     let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let nodes = config.nodes();
+    let nodes = adoption::match_disks_to_nodes(config).nodes();
     let found = nodes
         .iter()
         .find_map(|node| Some((node.clone(), node.data_dir.iter().find(matches_path)?.path.clone())));

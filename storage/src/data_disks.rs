@@ -5,12 +5,13 @@
 //! its disks may be treated as an orphan.
 
 use crate::blocks::{
-    self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskStats, Location, OpenError,
-    RetainedCopy, ScanDepth, ScanItem,
+    self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskRecord, DiskRecords, DiskStats,
+    Location, OpenError, RetainedCopy, ScanDepth, ScanItem,
 };
 use crate::meta::format::{self, INDEX_KEY};
 use crate::meta::{Batch, Engine, KeyRange, MetaError, Space, View};
 use crate::rounds::{self, BLOCK_SCAN};
+use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use std::time::Duration;
 const RUNNING_KEY: &[u8] = b"running";
 /// The IDs of the known disks that were offline during a rebuild. Their entries may be outdated, so they stay offline until another rebuild.
 const UNINDEXED_KEY: &[u8] = b"unindexed disks";
+const RECORDS_KEY: &[u8] = b"records of disks";
 /// Index entries per commit.
 const BATCH: usize = 4096;
 /// Blocks between two reports of progress.
@@ -94,8 +96,7 @@ pub async fn open(
     config: BlockConfig,
     env: &Env,
 ) -> Result<BlockStore, DisksError> {
-    let disks = load_known_ids(&**engine, disks)?;
-    let store = BlockStore::open(disks, identity, config, env.clone())?;
+    let store = open_store(&**engine, disks, identity, config, env)?;
     let crashed = engine.get(Space::Node, RUNNING_KEY)?.is_some();
     if engine.get(Space::Node, INDEX_KEY)?.is_none()
         || !unindexed(&**engine)?.is_disjoint(&store.readable_disks())
@@ -114,6 +115,8 @@ pub async fn open(
             rounds::request_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
         }
     }
+    // First, because a new path may replace the only other trace of a disk.
+    save_records(&**engine, &store.records())?;
     record_paths(&**engine, &store.stats().await?)?;
     engine.commit(Batch::of_put(Space::Node, RUNNING_KEY, "1"), true)?;
     if !store.is_counted() {
@@ -122,6 +125,58 @@ pub async fn open(
         env.tasks.run_blocking(Box::new(move || counting.count(&index)));
     }
     Ok(store)
+}
+
+/// Opens all disks but those whose retirement has ended. Their mirrors would bring back recovery points that have long expired.
+fn open_store(
+    engine: &dyn Engine,
+    disks: Vec<DiskConfig>,
+    identity: blocks::Identity,
+    config: BlockConfig,
+    env: &Env,
+) -> Result<BlockStore, DisksError> {
+    let (records, mut in_use, mut retired) = (load_records(engine)?, Vec::new(), Vec::new());
+    for disk in load_known_ids(engine, disks)? {
+        let marked = || blocks::owner(&*disk.disk).ok().flatten().map(|(_, id)| id);
+        let is_released = |id| records.disks.get(&id).is_some_and(|record| record.is_released);
+        if disk.read_only && marked().or(disk.known_id).is_some_and(is_released) {
+            retired.push(disk.disk);
+        } else {
+            in_use.push(disk);
+        }
+    }
+    let store = BlockStore::open(in_use, identity, config, env.clone())?;
+    store.load_records(records);
+    retired.into_iter().for_each(|disk| store.add_retired(disk));
+    store.forget_removed_disks();
+    Ok(store)
+}
+
+/// Also covers the disks of which release 0.5 has recorded only the path.
+fn load_records(engine: &dyn Engine) -> Result<DiskRecords, MetaError> {
+    let mut records: DiskRecords = match engine.get(Space::Node, RECORDS_KEY)? {
+        Some(stored) => {
+            codec::decode(&stored).map_err(|error| MetaError::corrupt("the record of data disks", error))?
+        }
+        None => DiskRecords::default(),
+    };
+    let prefix = disk_key("");
+    engine.for_each(Space::Node, &KeyRange::prefix(&prefix), &mut |key, ids| {
+        for id in decode_ids(ids) {
+            let path = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
+            records.disks.entry(id).or_insert(DiskRecord { path, ..DiskRecord::default() });
+        }
+    })?;
+    Ok(records)
+}
+
+/// Writes nothing if they are stored already, because the change would wake the disks.
+pub(crate) fn save_records(engine: &dyn Engine, records: &DiskRecords) -> Result<(), MetaError> {
+    let encoded = codec::encode(records);
+    if engine.get(Space::Node, RECORDS_KEY)?.as_deref() == Some(&encoded[..]) {
+        return Ok(());
+    }
+    engine.commit(Batch::of_put(Space::Node, RECORDS_KEY, encoded), true)
 }
 
 /// Indexes the disks that the metadata has no record of, such as one that was not mounted during a rebuild. Compaction and the block scan would
@@ -259,9 +314,10 @@ pub async fn rebuild_stopped(
     env: &Env,
     progress: &mut dyn FnMut(&Rebuilt),
 ) -> Result<Rebuilt, DisksError> {
-    let disks = load_known_ids(&**engine, disks)?;
-    let store = BlockStore::open(disks, identity, config, env.clone())?;
+    let store = open_store(&**engine, disks, identity, config, env)?;
     let rebuilt = rebuild(engine, &store, env, progress)?;
+    // First, because a new path may replace the only other trace of a disk.
+    save_records(&**engine, &store.records())?;
     record_paths(&**engine, &store.stats().await?)?;
     Ok(rebuilt)
 }

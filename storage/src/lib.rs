@@ -15,6 +15,7 @@ mod completeness;
 pub mod daemon;
 pub mod data_disks;
 pub mod disk;
+pub mod disk_changes;
 pub mod extract;
 mod forecast;
 #[cfg(test)]

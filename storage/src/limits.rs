@@ -34,8 +34,10 @@ pub const DEFAULT_WRITE_QUEUE: usize = 64 << 20;
 pub const MAX_WAITING_PUTS: usize = 4096;
 /// Open segment files kept per disk for reading.
 pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
-/// Read errors in a row after which a disk is taken offline.
+/// Read errors in a row after which a disk is taken offline, unless it can still be read elsewhere.
 pub const MAX_READ_ERRORS: u32 = 16;
+/// A disk is drained once reads have failed in this many places, if the other disks have the space.
+pub const MAX_BAD_PLACES: usize = 16;
 /// A disk becomes read-only after this many consecutive write failures whose errors do not clearly indicate a disk fault.
 pub const MAX_UNEXPLAINED_WRITE_ERRORS: u32 = 16;
 /// A disk counts as hung once a health check has been stuck for this many check intervals.

@@ -152,13 +152,21 @@ impl Observer {
             let space = &self.machine.space_limit;
             let [free, size] = [space.free(), space.limit()].map(|bytes| bytes.unwrap_or(u64::MAX));
             self.disks.set("data", free.min(sum(disk_free)), size.min(sum(disk_size)));
-            for disk in &disks {
-                let healthy = disk.health.accepts_reads() && disk.health.accepts_writes();
-                self.disks.set_disk(&disk.path, healthy, disk_free(disk), disk_size(disk));
-            }
             self.blocks.rc_size.set(i64::try_from(sum(|d| d.blocks)).unwrap_or(i64::MAX));
             self.blocks.live_bytes.set(gauge(sum(|d| d.live_bytes)));
             self.blocks.corruption_counter.set(sum(|d| d.corrupt));
+        }
+        if let Ok(disks) = self.machine.disks().await {
+            self.disks.clear_disks();
+            for (disk, detail) in &disks {
+                self.disks.set_disk(
+                    &disk.path,
+                    disk.health.accepts_writes(),
+                    disk_free(disk),
+                    disk_size(disk),
+                );
+                self.disks.set_errors(&disk.path, detail.errors);
+            }
         }
         if let Some((available, total)) = self.background.node.rows.metadata_space.available_and_total() {
             self.disks.set("metadata", available, total);

@@ -1,11 +1,12 @@
 //! The storage daemon's process: runs the nodes that its configuration names, on real disks and sockets, until it is stopped.
 
-use crate::adoption::{self, FORCE_FILE, TRUST_FILE};
+use crate::adoption::{self, FORCE_FILE, TRUST_FILE, match_disks_to_nodes};
 use crate::blocks::BlockConfig;
 use crate::daemon::{
     IDENTITY_FILE, Parts, Running, block_config, disk_configs, empty_layout, identity, open_engine, start,
 };
 use crate::disk::RealDisk;
+use crate::disk_changes::{self, REQUEST_FILE, Request};
 use crate::hosting::Machine;
 use crate::layout_store::LayoutStore;
 use crate::observe::{self, Observer};
@@ -13,7 +14,8 @@ use crate::snapshot::Snapshots;
 use crate::workers::on_demand;
 use crate::{commit, data_disks, meta, preflight, recovery, restart};
 use anyhow::Context as _;
-use futures::future::{join_all, select_all};
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::env::{Env, advise_on_tcp};
 use hayloft_common::id::NodeId;
@@ -25,23 +27,29 @@ use hayloft_proto_rpc::roster::Roster;
 use hayloft_proto_rpc::roster::file::{RosterFile, SavedRoster};
 use hayloft_proto_rpc::roster::trust::Trust;
 use hayloft_proto_rpc::transport::secure::tls::TlsSecure;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+const REQUEST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the machine's storage nodes until `stop` completes, and applies reloadable settings as they change.
 pub(crate) async fn run(
     latest_config: watch::Receiver<Arc<StorageConfig>>,
+    config_file: PathBuf,
     bandwidth_file: PathBuf,
     hosting_file: PathBuf,
     env: Env,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let configs = latest_config.borrow().nodes();
+    let configs = match_disks_to_nodes(&latest_config.borrow()).nodes();
     warnings::set("disks", preflight::shared_disk(&latest_config.borrow()));
     advise_on_tcp(&*env.net);
     let machine = Machine::start(&env, hosting_file)?;
-    let mut nodes = Vec::new();
+    let mut nodes = Nodes::new();
     for config in &configs {
         let was_full = restart::release_if_full(&config.metadata_dir);
         let running = match start_node(config, configs.len(), &machine, &env).await {
@@ -57,15 +65,9 @@ pub(crate) async fn run(
             }
             started => started?,
         };
-        machine.add(&running.background).await;
-        if let Some(first) = nodes.first() {
-            let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
-            flow(&running).share_limits_of(flow(first));
-        }
-        running.background.bandwidth.follow(bandwidth_file.clone()).await;
-        nodes.push(running);
+        add_node(&mut nodes, config, running, &machine, &bandwidth_file).await;
     }
-    for (running, config) in nodes.iter().zip(&configs) {
+    for (running, config) in nodes.values().zip(&configs) {
         // The status covers the whole machine, so the port opens only after all nodes have started.
         if let Some(addr) = &config.admin.api_bind_addr {
             let listener = env.net.listen(addr).await;
@@ -82,17 +84,107 @@ pub(crate) async fn run(
         }
         tracing::info!(node = %running.node.id, rpc = running.rpc_addr(), "storage node is up");
     }
-    let failure =
-        select_all(nodes.iter().map(|running| Box::pin(restart::after_engine_failure(running.node.clone()))));
+    let watch_engine = |running: &Running| restart::after_engine_failure(running.node.clone());
+    let mut failures: FuturesUnordered<_> = nodes.values().map(watch_engine).collect();
+    let (mut stop, request_file) = (pin!(stop), latest_config.borrow().metadata_dir.join(REQUEST_FILE));
     service::ready();
-    tokio::select! { biased;
-        () = stop => {}
-        _ = failure => {}
+    loop {
+        let known: Vec<u8> = nodes.keys().copied().collect();
+        let change = async {
+            let file = next_request(&env, &request_file).await;
+            let changed =
+                change_disks(&mut nodes, &file, (&config_file, &bandwidth_file), &machine, &env).await;
+            *machine.disk_error.lock() = changed.as_ref().err().map(|error| format!("{error:#}"));
+            remove(&request_file).and(changed)
+        };
+        let changed = tokio::select! { biased;
+            () = &mut stop => break,
+            _ = failures.next() => break,
+            changed = change => changed,
+        };
+        failures.extend(
+            nodes.iter().filter(|(number, _)| !known.contains(number)).map(|(_, new)| watch_engine(new)),
+        );
+        match changed {
+            Ok(Change::Applied) => {}
+            Ok(Change::NeedsRestart) => {
+                tracing::info!("restarting without a node that `data_dir` no longer lists");
+                join_all(nodes.into_values().map(Running::stop)).await;
+                restart::replace_process()
+            }
+            Err(error) => tracing::error!("cannot change the data disks: {error:#}"),
+        }
     }
     tracing::info!("stopping");
     service::stopping();
-    join_all(nodes.into_iter().map(Running::stop)).await;
+    join_all(nodes.into_values().map(Running::stop)).await;
     Ok(())
+}
+
+/// The running nodes, by their numbers in `data_dir`.
+type Nodes = BTreeMap<u8, Running>;
+
+fn number_of(config: &StorageConfig) -> u8 {
+    config.data_dir.first().map_or(1, |dir| dir.node)
+}
+
+async fn add_node(
+    nodes: &mut Nodes,
+    config: &StorageConfig,
+    running: Running,
+    machine: &Arc<Machine>,
+    bandwidth_file: &Path,
+) {
+    machine.add(number_of(config), &running.background).await;
+    if let Some(first) = nodes.values().next() {
+        let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
+        flow(&running).share_limits_of(flow(first));
+    }
+    running.background.bandwidth.follow(bandwidth_file.to_owned()).await;
+    nodes.insert(number_of(config), running);
+}
+
+/// Waits until the file can be read, and returns its content.
+async fn next_request(env: &Env, file: &Path) -> Vec<u8> {
+    loop {
+        tokio::time::sleep(REQUEST_POLL_INTERVAL).await;
+        let file = file.to_owned();
+        if let Ok(Ok(content)) = env.run_blocking(move || std::fs::read(file)).await {
+            return content;
+        }
+    }
+}
+
+enum Change {
+    Applied,
+    /// A node was removed, and its tasks end only with the process.
+    NeedsRestart,
+}
+
+/// Reads `data_dir` again, and applies it and a [`Request`] to the nodes.
+async fn change_disks(
+    nodes: &mut Nodes,
+    request: &[u8],
+    (config_file, bandwidth_file): (&Path, &Path),
+    machine: &Arc<Machine>,
+    env: &Env,
+) -> anyhow::Result<Change> {
+    let request: Request = serde_json::from_slice(request).context("cannot parse the request")?;
+    let file = config_file.to_owned();
+    let config = env
+        .run_blocking(move || StorageConfig::load(&file).map(|config| match_disks_to_nodes(&config)))
+        .await??;
+    warnings::set("disks", preflight::shared_disk(&config));
+    let configs = config.nodes();
+    for config in &configs {
+        if let Some(running) = nodes.get(&number_of(config)) {
+            disk_changes::apply(&running.background, disk_configs(config), request.clone()).await?;
+        } else {
+            let running = start_node(config, configs.len(), machine, env).await?;
+            add_node(nodes, config, running, machine, bandwidth_file).await;
+        }
+    }
+    Ok(if configs.len() < nodes.len() { Change::NeedsRestart } else { Change::Applied })
 }
 
 fn remove(file: &Path) -> anyhow::Result<()> {

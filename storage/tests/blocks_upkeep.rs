@@ -1,12 +1,9 @@
 //! Compaction, rebalance, release and scrub with crashes and concurrent readers: referenced blocks stay readable, and the others are freed.
+use crate::blocks_support::block;
 use crate::blocks_support::on_node::*;
-use crate::blocks_support::{block, inline_env, memory};
-use crate::support::{Machine, join, keys};
-use hayloft_common::env::{Clock, Entropy, Env};
-use hayloft_common::hash::Hash;
-use hayloft_proto_rpc::message::block::{GetBlock, PutBlock};
+use crate::blocks_support::single::{SingleNode, len_of, put, read};
+use crate::support::keys;
 use hayloft_proto_rpc::message::sync::DiskPosition;
-use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::blocks::Purpose;
 use hayloft_storage::commit::Job;
 use hayloft_storage::disk::MemoryDisk;
@@ -19,109 +16,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-/// Follows tokio's paused clock, which advances when all tasks are idle.
-struct PausedClock(tokio::time::Instant);
-
-impl Clock for PausedClock {
-    fn wall_micros(&self) -> u64 {
-        1_700_000_000_000_000 + self.0.elapsed().as_micros() as u64
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
-/// Disk ids are random and decide where blocks go, so a failure can only be repeated with seeded randomness.
-struct Seeded(AtomicU64);
-
-impl Entropy for Seeded {
-    fn fill(&self, bytes: &mut [u8]) {
-        for chunk in bytes.chunks_mut(32) {
-            let next = Hash::of(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-            chunk.copy_from_slice(&next.as_bytes()[..chunk.len()]);
-        }
-    }
-}
-
-/// A single-node cluster whose process can be killed.
-struct SingleNode {
-    machine: Machine,
-    env: Env,
-    disks: Vec<MemoryDisk>,
-}
-
-impl SingleNode {
-    async fn start(disks: &[MemoryDisk], used: usize) -> Self {
-        Self::start_seeded(disks, used, 0).await
-    }
-
-    async fn start_seeded(disks: &[MemoryDisk], used: usize, seed: u64) -> Self {
-        let entropy = Arc::new(Seeded(AtomicU64::new(seed << 32)));
-        let machine = Machine::in_memory(&disks[..used]);
-        let env = Env { clock: Arc::new(PausedClock(tokio::time::Instant::now())), entropy, ..inline_env() };
-        let mut single = Self { machine, env, disks: disks.to_vec() };
-        single.restart().await;
-        single
-    }
-
-    async fn restart(&mut self) {
-        join(std::slice::from_ref(self.machine.boot(self.env.clone()).await), false).await;
-    }
-
-    /// Simulates a power cut and a restart.
-    async fn crash(&mut self, seed: u64) {
-        self.machine.kill();
-        tokio::task::yield_now().await;
-        self.machine.metadata.crash(seed);
-        for (disk, salt) in self.disks.iter().zip(1..) {
-            disk.crash(seed * 31 + salt);
-        }
-        self.restart().await;
-    }
-
-    /// Puts 60 blocks, and restarts after a crash with all disks in use. Returns the blocks' seeds.
-    async fn fill_and_add_disks(&mut self, crash_seed: u64) -> BTreeSet<u64> {
-        for seed in 0..60 {
-            assert!(put(self.node(), seed).await);
-        }
-        self.machine.disks = self.disks.iter().map(memory).collect();
-        self.crash(crash_seed).await;
-        (0..60).collect()
-    }
-
-    fn node(&self) -> &Arc<Node> {
-        self.machine.node()
-    }
-
-    fn background(&self) -> &Arc<Background> {
-        self.machine.background()
-    }
-}
-
-fn len_of(seed: u64) -> usize {
-    [200, 700, 3000][seed as usize % 3]
-}
-
-/// Puts a block; `false` if it was not acknowledged.
-async fn put(node: &Arc<Node>, seed: u64) -> bool {
-    let (hash, envelope) = block(seed, len_of(seed));
-    let message = PutBlock::new(hash, reference(hash, false));
-    call(node, &message, Body::from(envelope)).await.is_ok()
-}
-
-async fn read(node: &Arc<Node>, seed: u64) -> bool {
-    let (hash, envelope) = block(seed, len_of(seed));
-    let message = GetBlock { block: hash };
-    match call(node, &message, Body::empty()).await {
-        Ok(((), body)) => body.collect(1 << 20).await.unwrap() == envelope,
-        Err(error) => {
-            eprintln!("block {seed}: {error}");
-            false
-        }
-    }
-}
 
 /// Runs a rebalance onto a new disk, releases, compaction and new puts concurrently.
 async fn run_maintenance(single: &mut SingleNode, live: &mut BTreeSet<u64>) {
@@ -245,19 +139,21 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
     for seed in (0..90).step_by(3) {
         assert!(put(single.node(), seed).await);
     }
-    // The next periodic round begins with these blocks on the disk. It reads the first segment, and then pauses.
+    // The next periodic round begins with these blocks on the disk. It has read the first segment after a minute, but not the last.
     tokio::time::sleep(Duration::from_mins(1)).await;
     scrub::cancel(single.background()).await.unwrap();
-    single.machine.settings.scrub_interval = Duration::from_hours(1);
+    single.machine.settings.scrub_interval = Duration::from_hours(6);
+    single.slow_down_reads(Duration::from_millis(10));
     single.crash(0).await;
     let variable = async |name: &str| scrub::variables(single.background()).await.unwrap()[name].clone();
     while variable("scrub-began").await == "never" {
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     tokio::time::sleep(Duration::from_mins(1)).await;
+    assert_ne!(variable("scrub-began").await, "never");
     corrupt_record(single.node(), &disks[0], block(0, len_of(0)).0, 100).await;
     scrub::start(single.background()).await.unwrap();
-    tokio::time::sleep(Duration::from_mins(1)).await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
     assert_eq!(variable("scrub-bad-copies").await, "1");
 }
 

@@ -20,6 +20,8 @@ mod commit_group;
 mod commit_jobs;
 mod commit_throughput;
 mod damaged_rows;
+mod disk_changes;
+mod disk_sleep;
 mod engine_upkeep;
 mod garbage;
 mod garbage_cost;

@@ -8,6 +8,9 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+/// The name of the file that marks a directory as a node's data disk.
+pub const MARKER: &str = "hayloft-disk";
+
 /// One directory of blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +48,7 @@ pub enum Preallocate {
 
 impl DataDir {
     /// A writable directory that may fill its file system.
-    pub(super) fn new(path: impl Into<PathBuf>) -> Self {
+    pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), capacity: None, read_only: false, preallocate: None, node: first_node() }
     }
 }

@@ -4,12 +4,14 @@
 //! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
 //! own rules: see [`secret`](super::secret).
 
+use super::data_dir::MARKER;
 use super::known_keys::KnownKeys;
 use super::problem::{Problem, line_of};
 use super::secret::EnvVars;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::ops::Range;
+use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, Error};
 
@@ -89,7 +91,7 @@ impl Variables {
     ) -> Spanned<DeTable<'a>> {
         let mut table = file.clone();
         for (i, variable) in self.0.iter().enumerate() {
-            if let Some(value) = interpretations(&variable.text).into_iter().nth(choice(i)) {
+            if let Some(value) = interpretations(variable).into_iter().nth(choice(i)) {
                 set(table.get_mut(), &variable.path, value, &origin.span(i));
             }
         }
@@ -116,7 +118,7 @@ impl Variables {
             };
             choices[i] += 1;
             let first_error = first_errors[i].get_or_insert(error);
-            if choices[i] == interpretations(&self.0[i].text).len() {
+            if choices[i] == interpretations(&self.0[i]).len() {
                 return Err(first_error.clone());
             }
         }
@@ -143,8 +145,8 @@ fn find_variables(
 }
 
 /// The possible TOML interpretations of a variable's value, most likely first.
-fn interpretations(text: &str) -> Vec<DeValue<'_>> {
-    let text = text.trim();
+fn interpretations(variable: &Variable) -> Vec<DeValue<'_>> {
+    let text = variable.text.trim();
     let plain = DeValue::String(text.into());
     let mut items = DeArray::new();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -154,6 +156,14 @@ fn interpretations(text: &str) -> Vec<DeValue<'_>> {
     match DeValue::parse(text).map(Spanned::into_inner) {
         Ok(parsed @ (DeValue::Array(_) | DeValue::Table(_) | DeValue::String(_))) => vec![parsed],
         Ok(parsed) => vec![plain, parsed, items],
+        // This key takes a path or a list. A data directory that has a comma in its name stays one path.
+        Err(_)
+            if variable.path == ["data_dir"]
+                && text.contains(',')
+                && !Path::new(text).join(MARKER).exists() =>
+        {
+            vec![items]
+        }
         Err(_) => vec![plain, items],
     }
 }

@@ -1,5 +1,6 @@
 //! The `[workers]` section: delays and resource limits of a storage node's background work.
 
+use super::bandwidth::TimeRange;
 use super::check::Check;
 use super::size::{de_duration, de_option_size, de_size, format_duration};
 use crate::times::{MIN_PROMISE_KEEP, MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
@@ -48,6 +49,8 @@ pub struct WorkerSettings {
     /// All blocks are read and verified once in this time.
     #[serde(deserialize_with = "de_duration")]
     pub scrub_interval: Duration,
+    /// The local times of day at which periodic work may wake the data disks. `None` allows any time.
+    pub maintenance_window: Option<TimeRange>,
     /// Concurrent block fetches from nearby nodes: 1 to 64. On high-latency links the window grows beyond this.
     pub resync_parallel: usize,
     /// The bandwidth limit for resync, in bytes per second. `None` is unlimited.
@@ -86,6 +89,7 @@ impl Default for WorkerSettings {
             uncommitted_age: Duration::from_hours(1),
             down_after: Duration::from_mins(1),
             scrub_interval: Duration::from_hours(30 * 24),
+            maintenance_window: None,
             resync_parallel: 4,
             resync_bandwidth: None,
             compact_dead_percent: 50,

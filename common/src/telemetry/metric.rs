@@ -374,6 +374,7 @@ pub struct DiskMetrics {
     healthy: IntGaugeVec,
     disk_avail: IntGaugeVec,
     disk_total: IntGaugeVec,
+    disk_errors: IntGaugeVec,
     pub space: SpaceMetrics,
 }
 
@@ -389,8 +390,23 @@ impl DiskMetrics {
             healthy: by_path("hayloft_disk_healthy", "1 if the data disk accepts reads and writes")?,
             disk_avail: by_path("hayloft_disk_avail_bytes", "Bytes free on the data disk")?,
             disk_total: by_path("hayloft_disk_total_bytes", "Size of the data disk in bytes")?,
+            disk_errors: by_path(
+                "hayloft_disk_errors",
+                "Failed reads and writes and corrupt blocks of the data disk, also before restarts",
+            )?,
             space: SpaceMetrics::new(|name, help, labels| m.int_gauges(name, help, labels))?,
         })
+    }
+
+    /// Removes the series of all data disks, so that a retired one does not stay.
+    pub fn clear_disks(&self) {
+        for gauges in [&self.healthy, &self.disk_avail, &self.disk_total, &self.disk_errors] {
+            gauges.reset();
+        }
+    }
+
+    pub fn set_errors(&self, path: &str, errors: u64) {
+        self.disk_errors.with_label_values(&[path]).set(as_gauge(errors));
     }
 
     /// Sets the free and total bytes of `volume` (`data` or `metadata`).

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
     ("Monitor", &["status", "health", "accept", "events", "worker", "drill"]),
     ("Change the cluster", &["machines", "remove", "layout", "node"]),
-    ("Host a node", &["capacity", "bandwidth", "leave"]),
+    ("Host a node", &["disk", "capacity", "bandwidth", "leave"]),
     ("Repair and recover", &["verify", "repair", "block", "meta", "recovery-points", "extract", "recover"]),
     (
         "Secure",
@@ -64,7 +64,7 @@ fn uses(command: &str, option: &str) -> bool {
     match command {
         "server" | "recovery-key" | "dev" | "completions" | "manual" => false,
         "storage" | "gateway" | "rotate-secret" => option == "instance",
-        "join" | "recover" | "add-peer" | "bandwidth" | "capacity" | "leave" => {
+        "join" | "recover" | "add-peer" | "bandwidth" | "capacity" | "disk" | "leave" => {
             matches!(option, "instance" | "json")
         }
         "k2v" | "lock" | "watch" | "extract" => matches!(option, "ca_cert" | "cluster" | "json"),

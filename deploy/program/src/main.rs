@@ -76,6 +76,13 @@ enum Command {
     Bandwidth(bandwidth::Options),
     #[command(flatten)]
     Host(host::Command),
+    /// List, add, retire or replace this machine's data disks, without a restart; needs no admin token
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  sudo hayloft disk list\n  sudo hayloft disk add /mnt/disk2/hayloft\n  \
+        sudo hayloft disk replace /mnt/disk1/hayloft /mnt/disk3/hayloft"
+    )]
+    Disk(host::disk::Command),
     /// List or copy buckets from data disks or their recovery points, without a running cluster
     Extract(Box<extract::Options>),
     /// Read and write key-value items (uses the K2V API and an access key)
@@ -209,6 +216,8 @@ fn run(cli: &Cli) -> ExitCode {
                 block_on(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
             }
             Command::Host(command) => block_on(host::run(command, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Disk(command) => block_on(host::disk::run(command, &cli.connection))
                 .and_then(|output| report(&cli.connection, output)),
             Command::Ctl(ctl::Command::Status(location)) => block_on(host::status(location, &cli.connection))
                 .and_then(|output| report(&cli.connection, output)),

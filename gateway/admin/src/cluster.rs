@@ -117,6 +117,7 @@ impl Admin {
             staged_role: None,
             layout_epoch: status.as_ref().map(|status| status.epoch),
             disks: status.iter().flat_map(|status| &status.disks).map(disk_to_api).collect(),
+            retired_disks: status.iter().flat_map(|status| status.retired_disks.clone()).collect(),
             resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |backlog| backlog.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),
             metadata_partition: status.map(|s| DiskSpace { available: s.metadata.0, total: s.metadata.1 }),
@@ -139,12 +140,13 @@ fn offered_space(report: &NodeReport) -> DiskSpace {
 }
 
 fn disk_to_api(disk: &DiskStatus) -> Disk {
-    let DiskStatus { path, available, total, health, healthy } = disk;
+    let DiskStatus { path, available, total, health, healthy, detail } = disk;
     Disk {
         path: path.clone(),
         available: *available,
         total: *total,
         trouble: (!healthy).then(|| health.clone()),
+        detail: detail.clone(),
     }
 }
 

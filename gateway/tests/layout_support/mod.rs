@@ -131,6 +131,7 @@ impl Node {
     fn status(&self) -> NodeStatus {
         let info = self.membership.peers().into_iter().find(|info| info.id == self.id).unwrap();
         NodeStatus {
+            retired_disks: Vec::new(),
             to_fetch: None,
             info,
             epoch: self.cluster.layout().epoch,

@@ -13,6 +13,7 @@ from .full_node import full_node, large_node
 from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
 from .restore import recently_deleted, restore, restore_prefix
+from .retire import retire
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 MEASUREMENTS = {
@@ -22,6 +23,7 @@ MEASUREMENTS = {
         distance,
         thin_uplink,
         photos,
+        retire,
         memory,
         tls,
         extract,

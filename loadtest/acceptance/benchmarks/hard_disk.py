@@ -100,6 +100,14 @@ def serve(device: int, backing: int) -> None:
             os.writev(device, [struct.pack("<IiQ", 16 + len(reply), status, unique), reply])
 
 
+def drop_from_cache(directory: pathlib.Path) -> None:
+    """Makes the next read of each file go to the disk."""
+    os.sync()
+    for path in filter(pathlib.Path.is_file, directory.rglob("*")):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 @contextlib.contextmanager
 def mounted(target: pathlib.Path, work: pathlib.Path) -> Iterator[None]:
     """Mounts a new, empty disk at `target`. Its image is kept in the new directory `work`."""

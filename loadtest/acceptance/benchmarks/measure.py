@@ -172,10 +172,7 @@ def tls(plan: Plan) -> Json:
 def timed_extract(plan: Plan, cluster: pathlib.Path) -> Json:
     """Extracts a stopped cluster's only disk, with none of its files in the page cache."""
     disk, target = cluster / "storage1" / "data", plan.work / "files"
-    os.sync()
-    for path in filter(pathlib.Path.is_file, disk.rglob("*")):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    hard_disk.drop_from_cache(disk)
     command = words("hayloft", "--json", "extract", disk, "--to", target, "--recovery-key-file", cluster / "recovery_key")
     start = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:

@@ -93,6 +93,11 @@ def recently_deleted(plan: Plan) -> Json:
     """Lists 1,000 deletions among a million objects, on one node. Each replica does the same, and sends as much."""
     lost, upload, points = plan.size(1000, 10), ["--request", "PUT", "--data", "hay"], plan.size(14, 2)
     with local(plan.work / "cluster", "--storage", 1) as cluster:
+        config = pathlib.Path(cluster.info["config"]["storage1"])
+    # Bytes are counted on TCP connections, which processes on one machine otherwise avoid.
+    config.write_text("rpc_local_socket = false\n" + config.read_text())
+    cluster.file.unlink(missing_ok=True)
+    with local(plan.work / "cluster", "--storage", 1) as cluster:
         admin: list[Word] = ["hayloft", "--json", "--cluster", cluster.file]
         s3, by_role = cluster.endpoint(), {each["role"]: each for each in cluster.info["processes"]}
         request_each(s3, "files/", range(1000 * lost), *upload)
@@ -108,4 +113,6 @@ def recently_deleted(plan: Plan) -> Json:
                 raise BenchmarkError(f"{found} of {lost} objects were found")
             seconds.append(time.monotonic() - began)
             sent.append(received_bytes(*connection) - before)
+    if not all(sent):
+        raise BenchmarkError("no bytes were counted between the gateway and the node")
     return {"seconds": statistics.median(seconds), "sent_bytes": statistics.median(sent)}

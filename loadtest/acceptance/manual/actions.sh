@@ -199,6 +199,21 @@ new_disk() {
     local name
     for name; do on "$name" sh -ec 'rm -rf /mnt/disk1/hayloft/*; mount -t tmpfs -o size=2T disk /mnt/disk1'; done
 }
+# A cluster of its own, with the pictures on its only disk.
+start_nas_on_one_disk() {
+    sed -i.kept /PUBLIC_ADDRESS/d ~/hayloft.env
+    on nas docker load -i hayloft.tar
+    on nas install -d -o 10001 /mnt/disk1/hayloft
+    step nas start-the-server 3 's,3909 hayloft$,3909 -v /mnt/disk1/hayloft:/disk1 hayloft server /data --data /disk1,'
+    ready nas
+    on nas rclone copy ~/pictures hayloft:photos
+}
+erase_nas() {
+    mv ~/hayloft.env.kept ~/hayloft.env
+    on nas docker rm --force hayloft
+    on nas docker volume rm hayloft
+    on nas rm -r /mnt/disk1/hayloft /mnt/disk2/hayloft
+}
 carry_disk() { on "$1" tar -C /mnt/disk1 -c hayloft | tar -C /mnt/disk1 -x; }
 # damage_disk MACHINE: overwrites some bytes in the middle of its largest file of blocks.
 damage_disk() {

@@ -1,5 +1,6 @@
 //! Selects the features of a run at random from its seed, and reports which pairs of features a set of runs has covered.
 
+use super::faults::mix::Kind;
 use super::knobs::{Knobs, Signatures, rng};
 use super::options::{Options, Redundancy, Workload, name_of};
 use rand::RngExt as _;
@@ -65,6 +66,8 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("archive", options.archive),
         ("commands", options.commands),
         ("recovery points", options.points),
+        ("disk changes", knobs.mix.has(Kind::DiskChange)),
+        ("bad sectors", knobs.mix.has(Kind::BadSector)),
         ("versioning", knobs.versions),
         ("monotonic reads", knobs.monotonic),
         ("index shards", knobs.domain.index_shards > 1),

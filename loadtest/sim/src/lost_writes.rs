@@ -75,7 +75,7 @@ fn a_data_disk_that_is_rolled_back_after_a_crash_causes_no_stale_read() {
         }
         world.crash(0, true, 0);
         world.crash(1, true, 0);
-        (0..world.knobs.disks).for_each(|disk| world.restore_data_disk(0, &image, disk));
+        (0..world.disks(0).len()).for_each(|disk| world.restore_data_disk(0, &image, disk));
         world.start(0);
         world.start(2);
         sleep(MINUTE).await;

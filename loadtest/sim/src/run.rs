@@ -4,7 +4,9 @@ use super::api::ApiClient;
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, SimContext};
 use super::contend::CasHistory;
+use super::faults::disk_changes;
 use super::faults::ledger::Ledger;
+use super::faults::mix::Kind;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
 use super::lies::Lying;
@@ -221,6 +223,9 @@ async fn rounds(
     for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
+        if world.knobs.mix.has(Kind::DiskChange) {
+            world.tester.spawn("disk changes", disk_changes::operate(world.clone(), until + FAULTS_END));
+        }
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
         if world.knobs.layout_every.is_some() {
             world.spawn_round_task("abandoned changes", abandon::run(ctx.clone(), until));
@@ -259,6 +264,9 @@ async fn rounds(
         followers = followed;
         tokio::time::sleep((until + FAULTS_END).saturating_sub(world.log.now())).await;
         faults::heal(world);
+        if world.knobs.mix.has(Kind::DiskChange) {
+            disk_changes::finish(world).await;
+        }
         members::finish(world).await;
         if !encryption::finish_round(ctx).await {
             return;

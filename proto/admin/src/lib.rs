@@ -39,7 +39,7 @@ pub use feed::*;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::StorageClass;
 pub use hayloft_proto_rpc::message::space::{SpaceAccount, SpaceForecast};
-pub use hayloft_proto_rpc::resources::{Disk, TransferRate};
+pub use hayloft_proto_rpc::resources::{Disk, DiskDetail, TransferRate};
 pub use health::*;
 pub use layout::*;
 pub use object::*;

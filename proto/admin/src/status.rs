@@ -62,6 +62,9 @@ pub struct Node {
     /// *Extension*: the disks with its blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
+    /// *Extension*: the paths of its retired disks, which are safe to remove.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired_disks: Vec<String>,
     /// *Extension*: the name of its machine in the roster. Show it instead of `hostname`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,

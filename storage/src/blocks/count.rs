@@ -1,6 +1,7 @@
 //! Computes the usage of newly opened disks from the index, and detects segments that were deleted or truncated while they were closed.
 
 use super::index::{BlockIndex, DiskId};
+use super::inventory::Copies;
 use super::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,13 +10,17 @@ pub(super) struct Count {
     /// Whether the index has any block on these disks.
     pub(super) has_entries: bool,
     pub(super) has_lost_segments: bool,
+    /// For all disks, also those that are not open.
+    pub(super) copies: BTreeMap<DiskId, Copies>,
 }
 
 /// Adds the indexed blocks to the usage of their volumes, and retires the segments that are too short. Call this once for each volume.
 pub(super) fn count_usage(volumes: &BTreeMap<DiskId, Arc<Volume>>, index: &dyn BlockIndex) -> Count {
     let mut has_entries = false;
     let mut short_segments: BTreeMap<DiskId, BTreeSet<u32>> = BTreeMap::new();
+    let mut copies: BTreeMap<DiskId, Copies> = BTreeMap::new();
     index.for_each(&mut |_, location| {
+        copies.entry(location.disk).or_default().change(&location, 1);
         let Some(volume) = volumes.get(&location.disk) else { return };
         has_entries = true;
         let short_segment = {
@@ -38,9 +43,10 @@ pub(super) fn count_usage(volumes: &BTreeMap<DiskId, Arc<Volume>>, index: &dyn B
         );
     }
     index.for_each_retained(&mut |location| {
+        copies.entry(location.disk).or_default().change(&location, 1);
         if let Some(volume) = volumes.get(&location.disk) {
             volume.usage.lock().change_retained(&location, 1);
         }
     });
-    Count { has_entries, has_lost_segments: !short_segments.is_empty() }
+    Count { has_entries, has_lost_segments: !short_segments.is_empty(), copies }
 }

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! Healthy ⇄ Full          the space left (on disk or within the configured capacity) falls to / rises above the reserve
-//! Healthy, Full → ReadOnly   configured; a failed sync; a failed write; a read-only file system
-//! any → Failed            missing, or too many consecutive read errors
+//! Healthy, Full ⇄ ReadOnly   a retirement begins / is cancelled
+//! Healthy, Full → ReadOnly   a failed sync; a failed write; a read-only file system; bad sectors in many places
+//! any → Failed            missing, or so many consecutive read errors that nothing seems readable
 //! any but Failed ⇄ Hanging   I/O stops completing / resumes
 //! ```
 //!
-//! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
+//! After a fault, `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
 //! still serves from its cache may never have been written. The exception is a disk that was only missing ([`Monitor::is_missing`]), which
 //! can be reopened with a new monitor. No state is fatal to the daemon: the blocks of a failed disk are reported as unreadable and
 //! fetched again from other nodes.
@@ -27,6 +28,7 @@ pub enum ReadOnlyReason {
     SyncFailed(String),
     WriteFailed(String),
     ReadOnlyFileSystem,
+    BadSectors,
 }
 
 /// The state of one disk.
@@ -88,6 +90,9 @@ impl fmt::Display for Health {
                 ReadOnlyReason::Configured => write!(f, "read-only: configured"),
                 ReadOnlyReason::SyncFailed(e) => write!(f, "read-only {until}: a sync failed: {e}"),
                 ReadOnlyReason::WriteFailed(e) => write!(f, "read-only {until}: a write failed: {e}"),
+                ReadOnlyReason::BadSectors => {
+                    write!(f, "read-only {until}: reads have failed in many places")
+                }
                 ReadOnlyReason::ReadOnlyFileSystem => {
                     write!(f, "read-only {until}: the file system is read-only")
                 }
@@ -120,6 +125,10 @@ pub enum Event<'a> {
     /// The disk has stopped responding.
     Hung,
     Responsive,
+    /// It has many bad sectors, and the other disks can take its data.
+    WornOut,
+    /// Whether the operator wants its data moved away.
+    Retiring(bool),
 }
 
 /// The state of one disk and what it is derived from.
@@ -131,16 +140,16 @@ pub struct Monitor {
     unexplained_errors: u32,
     is_hung: bool,
     is_missing: bool,
+    pub(super) is_retiring: bool,
     /// Whether a write has failed for lack of space. The disk then stays full, whatever free space it reports, until a trial write succeeds.
     pub(super) needs_trial_write: bool,
 }
 
 impl Monitor {
     pub fn new(read_only: bool) -> Self {
-        let health =
-            if read_only { Health::ReadOnly { reason: ReadOnlyReason::Configured } } else { Health::Healthy };
         Self {
-            health,
+            health: Health::Healthy,
+            is_retiring: read_only,
             read_errors: 0,
             unexplained_errors: 0,
             is_hung: false,
@@ -153,8 +162,14 @@ impl Monitor {
         match &self.health {
             Health::Failed { .. } => self.health.clone(),
             _ if self.is_hung => Health::Hanging,
+            _ if self.is_retiring => Health::ReadOnly { reason: ReadOnlyReason::Configured },
             other => other.clone(),
         }
+    }
+
+    /// Whether another read error would take the disk offline.
+    pub(super) fn is_about_to_fail(&self) -> bool {
+        self.read_errors + 1 >= MAX_READ_ERRORS && !matches!(self.health, Health::Failed { .. })
     }
 
     /// Whether the disk failed because its directory is missing. It can be reopened once the directory is back.
@@ -168,6 +183,7 @@ impl Monitor {
         match event {
             Event::Hung => self.is_hung = true,
             Event::Responsive => self.is_hung = false,
+            Event::Retiring(is_retiring) => self.is_retiring = is_retiring,
             Event::Missing(_) => self.is_missing |= !matches!(self.health, Health::Failed { .. }),
             _ => {}
         }
@@ -225,7 +241,8 @@ impl Monitor {
                 Some(Health::ReadOnly { reason: ReadOnlyReason::SyncFailed(error.to_string()) })
             }
             Event::Missing(reason) | Event::Unusable(reason) => Some(Health::Failed { reason }),
-            Event::Hung | Event::Responsive => None,
+            Event::WornOut => Some(Health::ReadOnly { reason: ReadOnlyReason::BadSectors }),
+            Event::Hung | Event::Responsive | Event::Retiring(_) => None,
         }
     }
 }

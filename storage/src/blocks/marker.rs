@@ -13,8 +13,8 @@ use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
 
-/// Name of the marker file.
-pub const MARKER: &str = "hayloft-disk";
+pub use hayloft_common::config::MARKER;
+
 const MARKER_TMP: &str = "hayloft-disk.tmp";
 const DESCRIPTION: &str = "Hayloft data directory; do not edit or remove";
 /// The maximum size of a marker, in bytes.
@@ -296,6 +296,11 @@ pub(super) fn identify(
         Err(MarkerFault::Failed(error)) => Ok(DiskProbe::Failed(error.to_string())),
         Err(MarkerFault::Refused(error)) => Err(error),
     }
+}
+
+/// Why no marker may be created in the place of the known disk `id`.
+pub(super) fn unmounted(id: DiskId) -> String {
+    format!("its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?")
 }
 
 pub(super) fn log_corrupt_marker(disk: &str, reason: &str) {

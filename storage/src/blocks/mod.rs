@@ -23,13 +23,16 @@ mod count;
 pub mod disk_health;
 mod disk_reserve;
 mod error;
+mod faults;
 pub mod format;
 mod free_space;
 mod index;
+mod inventory;
 mod marker;
 mod pack;
 pub mod place;
 mod plain;
+mod reconfigure;
 mod retained;
 mod returns;
 mod scan;
@@ -48,6 +51,7 @@ pub use hayloft_common::id::Identity;
 pub use index::{
     BlockIndex, DiskAddress, DiskId, IndexObserver, Location, LocationError, MemoryIndex, RetainedCopy,
 };
+pub(crate) use inventory::{DiskRecord, DiskRecords};
 pub(crate) use marker::initialize;
 pub use marker::{MARKER, adopt, inspect, move_to_cluster, owner};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
@@ -85,15 +89,18 @@ struct AbsentDisk {
     read_only: bool,
     id: Option<DiskId>,
     path: String,
-    reason: String,
+    /// `None` while a disk that was just added is being opened.
+    reason: Option<String>,
 }
 
 type Volumes = BTreeMap<DiskId, Arc<Volume>>;
 
-/// The current set of disks. Only `watch.rs` changes it.
+/// The current set of disks. Only `watch.rs` and `reconfigure.rs` change it.
 struct Disks {
     volumes: Volumes,
     absent: Vec<AbsentDisk>,
+    /// The retired disks that are still mounted. None of their files is open.
+    retired: Vec<Arc<dyn Disk>>,
 }
 
 struct Inner {
@@ -101,6 +108,8 @@ struct Inner {
     config: Arc<BlockConfig>,
     identity: Identity,
     disks: RwLock<Disks>,
+    /// Never locked before `disks`.
+    inventory: Mutex<inventory::Inventory>,
     /// See [`BlockStore::file_losses`].
     file_losses: AtomicU64,
     has_refused: AtomicBool,
@@ -138,9 +147,7 @@ impl BlockStore {
         let mut absent = Vec::new();
         for DiskConfig { disk, capacity, read_only, known_id } in disks {
             let id_if_new = match known_id {
-                Some(id) => Err(format!(
-                    "its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?"
-                )),
+                Some(id) => Err(marker::unmounted(id)),
                 None if read_only => Err(format!("it has no `{MARKER}` file, and is configured read-only")),
                 None => Ok(new_disk_id(&env, &volumes)),
             };
@@ -148,7 +155,14 @@ impl BlockStore {
             match identify(&*disk, &identity, id_if_new, known_id)? {
                 DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
-                    absent.push(AbsentDisk { disk, capacity, read_only, id: known_id, path, reason });
+                    absent.push(AbsentDisk {
+                        disk,
+                        capacity,
+                        read_only,
+                        id: known_id,
+                        path,
+                        reason: Some(reason),
+                    });
                 }
                 DiskProbe::Marked(id) => {
                     if let Some(first) = volumes.get(&id) {
@@ -159,7 +173,13 @@ impl BlockStore {
                 }
             }
         }
-        let disks = RwLock::new(Disks { volumes, absent });
+        for absent in &mut absent {
+            if let Some(moved) = absent.id.and_then(|id| volumes.get(&id)) {
+                let reason = format!("the disk that was mounted here is now at {}", moved.name);
+                (absent.id, absent.reason) = (None, Some(reason));
+            }
+        }
+        let disks = RwLock::new(Disks { volumes, absent, retired: Vec::new() });
         let file_losses = AtomicU64::new(0);
         let unreadable = Mutex::default();
         let counted = AtomicBool::new(false);
@@ -169,6 +189,7 @@ impl BlockStore {
             config,
             identity,
             disks,
+            inventory: Mutex::default(),
             file_losses,
             has_refused: AtomicBool::new(false),
             unreadable,
@@ -190,6 +211,7 @@ impl BlockStore {
         for volume in self.0.disks.read().volumes.values() {
             volume.usage.lock().reset_live();
         }
+        self.0.inventory.lock().reset_copies();
         self.count(index);
     }
 
@@ -203,7 +225,9 @@ impl BlockStore {
     /// Call this once. Blocks its thread.
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
-        if count::count_usage(&volumes, index).has_lost_segments {
+        let count = count::count_usage(&volumes, index);
+        self.0.inventory.lock().add_copies(count.copies);
+        if count.has_lost_segments {
             self.record_file_loss();
         }
         self.0.counted.store(true, Ordering::Release);
@@ -363,16 +387,21 @@ impl BlockStore {
         .await
     }
 
-    /// The state of every configured disk.
+    /// The state of every configured disk that is not retired, and of those that hold data although they are not configured.
     pub async fn stats(&self) -> Result<Vec<DiskStats>, BlockError> {
         let (volumes, absent) = {
             let disks = self.0.disks.read();
             (disks.volumes.clone(), disks.absent.clone())
         };
+        let unlisted = self.unlisted_disks();
         self.blocking(move || {
             let used = volumes.values().map(|volume| stats::volume_stats(volume));
-            let absent = absent.iter().map(|disk| stats::absent_stats(disk.id, &disk.path, &disk.reason));
-            Ok(used.chain(absent).collect())
+            let absent = absent.iter().filter_map(|disk| {
+                let offline = stats::offline_stats(disk.id, &disk.path, disk.reason.as_ref()?);
+                Some(DiskStats { is_retiring: disk.read_only, ..offline })
+            });
+            let unlisted = unlisted.iter().map(|(id, path)| stats::unlisted_stats(*id, path));
+            Ok(used.chain(absent).chain(unlisted).collect())
         })
         .await
     }
@@ -452,7 +481,10 @@ impl BlockStore {
         if states.iter().any(|(_, health)| *health == Health::Full) {
             return Err(BlockError::NoSpace);
         }
-        let absent = disks.absent.iter().map(|absent| format!("{}: {}", absent.path, absent.reason));
+        let absent = disks
+            .absent
+            .iter()
+            .filter_map(|absent| Some(format!("{}: {}", absent.path, absent.reason.as_ref()?)));
         let states = states.iter().map(|(name, health)| format!("{name}: {health}")).chain(absent);
         Err(BlockError::ReadOnly { states: states.collect::<Vec<_>>().join("; ") })
     }

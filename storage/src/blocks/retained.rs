@@ -41,6 +41,7 @@ impl IndexObserver for BlockStore {
     }
 
     fn retained_changed(&self, old: Option<Location>, new: Option<Location>) {
+        self.0.inventory.lock().copy_changed(old, new);
         for (location, blocks) in [(new, 1), (old, -1)] {
             if let Some(location) = location
                 && let Ok(volume) = self.volume(&location)

@@ -127,6 +127,8 @@ struct Source {
     max_stored: usize,
     /// The block store's volume for the disk. `None` in a salvage scan, which runs without a block store.
     store_volume: Option<Arc<Volume>>,
+    /// Whether a segment is read on past a bad sector. That is slow, and needed only where the index cannot name the later blocks.
+    skips_errors: bool,
 }
 
 impl From<Arc<Volume>> for Source {
@@ -136,6 +138,7 @@ impl From<Arc<Volume>> for Source {
             disk: volume.disk.clone(),
             max_stored: volume.config.max_stored,
             store_volume: Some(volume),
+            skips_errors: false,
         }
     }
 }
@@ -162,7 +165,10 @@ struct ValidRecord {
 
 impl Scan {
     pub(super) fn new(volumes: impl IntoIterator<Item = Arc<Volume>>, depth: ScanDepth) -> Self {
-        let work = volumes.into_iter().map(|volume| Work::Volume(volume.into())).collect();
+        let work = volumes
+            .into_iter()
+            .map(|volume| Work::Volume(Source { skips_errors: true, ..volume.into() }))
+            .collect();
         Self { work, ready: VecDeque::new(), depth, after: None, redo_records: None, failed: None }
     }
 
@@ -181,7 +187,8 @@ impl Scan {
     /// Scans a whole disk without a block store, for offline extraction. The scan writes nothing, continues past unreadable sectors and
     /// directories, and reads only the names of large blocks.
     pub(crate) fn salvage(disk: Arc<dyn Disk>, id: DiskId) -> Self {
-        let source = Source { id, disk, max_stored: MAX_STORED_BLOCK, store_volume: None };
+        let source =
+            Source { id, disk, max_stored: MAX_STORED_BLOCK, store_volume: None, skips_errors: true };
         let segments = list_segments(&*source.disk).unwrap_or_default();
         // Scan the newest segments first, because blocks that were moved since they were indexed are there.
         let segments = segments
@@ -220,13 +227,14 @@ impl Scan {
     }
 
     fn step(&mut self, work: Work) {
-        let (disk, path) = match &work {
-            Work::Volume(volume) => (volume.id, String::new()),
-            Work::Range(volume, segment, _) => (volume.id, segment_path(*segment)),
-            Work::Segment(volume, scan) => (volume.id, scan.path.clone()),
-            Work::Directory(volume, dir) => (volume.id, dir.clone()),
-            Work::Plain(volume, dir, name) => (volume.id, format!("{dir}/{name}")),
+        let (source, path, offset) = match &work {
+            Work::Volume(volume) => (volume, String::new(), 0),
+            Work::Range(volume, segment, _) => (volume, segment_path(*segment), 0),
+            Work::Segment(volume, scan) => (volume, scan.path.clone(), scan.offset),
+            Work::Directory(volume, dir) => (volume, dir.clone(), 0),
+            Work::Plain(volume, dir, name) => (volume, format!("{dir}/{name}"), 0),
         };
+        let (disk, store_volume) = (source.id, source.store_volume.clone());
         let result = match work {
             Work::Volume(volume) => self.volume(&volume),
             Work::Range(volume, segment, range) => self.open_segment(volume, segment, range),
@@ -235,6 +243,9 @@ impl Scan {
             Work::Plain(volume, dir, name) => self.plain(&volume, &dir, &name),
         };
         if let Err(error) = result {
+            if let Some(volume) = store_volume.filter(|_| error.kind() != io::ErrorKind::NotFound) {
+                volume.read_failed(&path, offset, &error);
+            }
             let reason = error.to_string();
             self.ready.push_back(ScanItem::Damaged { disk, path, offset: 0, bytes: 0, reason });
             self.failed = Some(error);
@@ -266,7 +277,7 @@ impl Scan {
             file,
             start: 0,
             bytes: Vec::new(),
-            skips_errors: volume.store_volume.is_none(),
+            skips_errors: volume.skips_errors,
         };
         let scan =
             SegmentScan { path, segment, reader, offset: range.start, damage: None, previous_block: None };

@@ -29,6 +29,9 @@ pub struct DiskStats {
     /// Corrupt copies found since the daemon started.
     pub corrupt: u64,
     pub health: Health,
+    pub is_retiring: bool,
+    /// False for a disk that holds data, but is not configured.
+    pub is_listed: bool,
     /// The file system's ID, which identifies directories that share free space. `None` if a capacity is configured.
     #[serde(skip)]
     pub file_system: Option<u64>,
@@ -38,7 +41,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
     // Do not query a hung disk.
     let refreshed = if volume.health() == Health::Hanging { None } else { volume.refresh() };
     let (space, available) = refreshed.unwrap_or_default();
-    let (health, usage) = (volume.health(), volume.usage.lock());
+    let (health, is_retiring, usage) = (volume.health(), volume.is_retiring(), volume.usage.lock());
     DiskStats {
         id: Some(volume.id),
         path: volume.name.clone(),
@@ -47,16 +50,25 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         weight: volume.capacity.unwrap_or(space.total),
         blocks: usage.blocks(),
         live_bytes: usage.live_bytes(),
-        dead_bytes: usage.reclaimable_bytes(),
+        // What has moved off a retiring disk is not deleted there, but no longer counts.
+        dead_bytes: if is_retiring { 0 } else { usage.reclaimable_bytes() },
         retained_bytes: usage.retained_bytes(),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
         health,
+        is_retiring,
+        is_listed: true,
         file_system: volume.pool.filter(|_| volume.capacity.is_none()),
     }
 }
 
+pub(super) fn unlisted_stats(id: DiskId, path: &str) -> DiskStats {
+    // Gateways of release 0.5 refuse a purge only if the reason has the word "mounted".
+    let reason = "it still holds data, but `data_dir` does not list where it is mounted";
+    DiskStats { is_listed: false, ..offline_stats(Some(id), path, reason) }
+}
+
 /// The statistics of a configured disk that is not in use.
-pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> DiskStats {
+pub(super) fn offline_stats(id: Option<DiskId>, path: &str, reason: &str) -> DiskStats {
     DiskStats {
         id,
         path: path.to_owned(),
@@ -69,6 +81,8 @@ pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> Disk
         retained_bytes: 0,
         corrupt: 0,
         health: Health::Failed { reason: reason.to_owned() },
+        is_retiring: false,
+        is_listed: true,
         file_system: None,
     }
 }

@@ -28,6 +28,7 @@ pub struct DiskUse {
     /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
     pub readable: bool,
+    pub is_retiring: bool,
     /// Whether the disk is full, has used 90% of its capacity, or is on a machine that has used 90% of its space limit.
     pub is_low_on_space: bool,
 }
@@ -41,7 +42,14 @@ impl BlockStore {
             let is_low_on_space = health == Health::Full
                 || volume.available() <= volume.weight / 10
                 || self.space_limit().is_nearly_reached();
-            DiskUse { disk: volume.id, weight: volume.weight, writable, readable, is_low_on_space }
+            DiskUse {
+                disk: volume.id,
+                weight: volume.weight,
+                writable,
+                readable,
+                is_retiring: volume.is_retiring(),
+                is_low_on_space,
+            }
         };
         self.0.disks.read().volumes.values().map(describe).collect()
     }
@@ -122,12 +130,17 @@ impl BlockStore {
         &self.0.config.space_limit
     }
 
-    /// The space that block files take on the disks that have not failed, including deleted and retained blocks.
+    /// The space that block files take on the disks that have not failed, including deleted and retained blocks. A block that has moved off a
+    /// retiring disk counts once.
     pub fn file_bytes(&self) -> u64 {
         let disks = self.0.disks.read();
         let working =
             disks.volumes.values().filter(|volume| !matches!(volume.health(), Health::Failed { .. }));
-        working.map(|volume| volume.usage.lock().allocated_bytes()).sum()
+        let bytes = |volume: &Arc<Volume>| {
+            let (is_retiring, usage) = (volume.is_retiring(), volume.usage.lock());
+            if is_retiring { usage.live_bytes() + usage.retained_bytes() } else { usage.allocated_bytes() }
+        };
+        working.map(bytes).sum()
     }
 
     /// The bytes of all blocks in the index.
@@ -144,6 +157,7 @@ impl BlockStore {
 
     /// Updates the live usage after a block's index entry has changed from `old` to `new`. Must be called once for every change.
     pub fn entry_changed(&self, old: Option<Location>, new: Option<Location>) {
+        self.0.inventory.lock().copy_changed(old, new);
         let disks = self.0.disks.read();
         if let Some(new) = new
             && let Some(volume) = disks.volumes.get(&new.disk)

@@ -5,6 +5,7 @@
 use super::disk_health::{Event, Health, Monitor};
 use super::disk_reserve::DiskReserve;
 use super::error::BlockError;
+use super::faults::Faults;
 use super::format::{
     BLOCKS, HEADER, RecordHeader, RecordKind, SEGMENTS, TMP, check_record, plain_path, record_size,
     segment_path,
@@ -57,7 +58,8 @@ pub(super) struct Volume {
     /// The placement weight for new blocks: the disk's capacity in bytes.
     pub(super) weight: u64,
     pub(super) capacity: Option<u64>,
-    pub(super) read_only: bool,
+    /// Whether the temporary files of the last run are still there, because the disk was opened read-only.
+    has_leftovers: AtomicBool,
     identity: Identity,
     /// The file system that the directory was on when it was opened.
     pub(super) file_system: Option<u64>,
@@ -80,6 +82,7 @@ pub(super) struct Volume {
     /// The size of the last write that was attempted.
     pub(super) last_write_bytes: AtomicUsize,
     pub(super) monitor: Mutex<Monitor>,
+    pub(super) faults: Mutex<Faults>,
     pub(super) usage: Mutex<Usage>,
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
@@ -142,7 +145,8 @@ impl Volume {
             name,
             weight: capacity.unwrap_or(total),
             capacity,
-            read_only,
+            has_leftovers: AtomicBool::new(read_only),
+            faults: Mutex::default(),
             identity,
             file_system,
             pool: disk.pool(),
@@ -197,6 +201,21 @@ impl Volume {
         self.monitor.lock().health()
     }
 
+    pub(super) fn is_retiring(&self) -> bool {
+        self.monitor.lock().is_retiring
+    }
+
+    pub(super) fn set_retiring(&self, is_retiring: bool) {
+        if !is_retiring
+            && self.health().accepts_reads()
+            && self.has_leftovers.swap(false, Ordering::Relaxed)
+            && let Err(error) = clear_tmp(&*self.disk)
+        {
+            self.event(Event::WriteFailed(&error));
+        }
+        self.event(Event::Retiring(is_retiring));
+    }
+
     /// Whether the disk failed because its directory is not there.
     pub(super) fn is_missing(&self) -> bool {
         self.monitor.lock().is_missing() || self.is_replaced.load(Ordering::Relaxed)
@@ -210,7 +229,7 @@ impl Volume {
         match self.find_fault() {
             Ok(None) => {}
             Ok(Some(reason)) => return self.event(Event::Missing(reason)),
-            Err(error) => return self.event(Event::ReadFailed(&error)),
+            Err(error) => return self.read_failed(marker::MARKER, 0, &error),
         }
         self.refresh();
     }
@@ -227,7 +246,7 @@ impl Volume {
             }
             Err(MarkerFault::Damaged(reason)) => {
                 log_corrupt_marker(&self.name, &reason);
-                if !self.read_only && marker::write(&*self.disk, &self.identity, self.id).is_err() {
+                if !self.is_retiring() && marker::write(&*self.disk, &self.identity, self.id).is_err() {
                     return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
             }
@@ -263,6 +282,8 @@ impl Volume {
     }
 
     fn write_failed(&self, error: &WriteError) -> BlockError {
+        let (WriteError::Write(cause) | WriteError::Sync(cause)) = error;
+        self.count_write_error(cause);
         match error {
             WriteError::Write(error) => {
                 match error.kind() {
@@ -366,7 +387,12 @@ impl Volume {
                 Err(BlockError::Missing { hash: *hash, disk: self.name.clone() })
             }
             Err(error) => {
-                self.event(Event::ReadFailed(&error));
+                match location.place {
+                    DiskAddress::Plain => self.read_failed(&plain_path(hash).1, 0, &error),
+                    DiskAddress::Packed { segment, offset } => {
+                        self.read_failed(&segment_path(segment), offset.into(), &error);
+                    }
+                }
                 Err(BlockError::io(&self.name, "read", &error))
             }
         }
@@ -586,6 +612,9 @@ fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
         Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
         Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),
+        Some(Health::ReadOnly { .. }) if monitor.is_retiring => {
+            tracing::info!(disk = name, "data disk is being retired")
+        }
         Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
         None => {}
     }

@@ -119,7 +119,7 @@ impl BlockStore {
     pub(crate) fn accept_disk(&self, path: &str, system: Option<u64>) -> Result<(), AcceptError> {
         let disks = self.0.disks.read();
         let failed = disks.volumes.values().filter(|volume| matches!(volume.health(), Health::Failed { .. }));
-        let failed = failed.map(|volume| (&volume.disk, volume.read_only));
+        let failed = failed.map(|volume| (&volume.disk, volume.is_retiring()));
         let mut offline = failed.chain(disks.absent.iter().map(|absent| (&absent.disk, absent.read_only)));
         let (disk, _) = offline
             .find(|(disk, is_retired)| !is_retired && disk.name() == path)
@@ -189,6 +189,8 @@ impl BlockStore {
                 let count = prepare_volume(&new, index, unindexed, new.id == old.id);
                 has_lost_files |= count.has_lost_segments || new.id == old.id;
                 let mut disks = self.0.disks.write();
+                new.faults.lock().unrecorded =
+                    old.faults.lock().unrecorded.take().filter(|_| new.id == old.id);
                 disks.volumes.remove(&old.id);
                 disks.volumes.insert(new.id, new);
                 changed = true;
@@ -240,7 +242,7 @@ impl Inner {
         let id = match marker::read(disk, &self.identity) {
             Ok(Some(id)) if id == old.id => {
                 // Only parts of it were deleted; what is left can be used.
-                if !old.read_only {
+                if !old.is_retiring() {
                     marker::make_dirs(disk).ok()?;
                 }
                 tracing::error!(disk = old.name, %id, "a data disk that was wholly or partly missing is back in use; checking its blocks");
@@ -250,7 +252,7 @@ impl Inner {
                 tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one");
                 id
             }
-            Ok(None) if !old.read_only && same_file_system(old) => {
+            Ok(None) if !old.is_retiring() && same_file_system(old) => {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {
                     let reason = error.to_string();
@@ -262,7 +264,7 @@ impl Inner {
             }
             _ => return None,
         };
-        Some(self.open_volume(old.disk.clone(), id, old.capacity, old.read_only))
+        Some(self.open_volume(old.disk.clone(), id, old.capacity, old.is_retiring()))
             .filter(|new| new.health() != Health::Hanging && !matches!(new.health(), Health::Failed { .. }))
     }
 
@@ -279,7 +281,7 @@ impl Inner {
         {
             return None;
         }
-        tracing::info!(disk = absent.path, %id, "a data disk is back online");
+        tracing::info!(disk = absent.path, %id, "a data disk is online");
         Some(volume)
     }
 

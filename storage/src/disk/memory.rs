@@ -10,7 +10,7 @@
 //! - **failed syncs**: an error, after which the pending writes can no longer be made durable, though
 //!   they still read back until the crash (as Linux does);
 //! - **bit rot**, truncation and loss of files at rest, on request;
-//! - a **full** disk (writes stop part-way), a **read-only** one, **failing reads**;
+//! - a **full** disk (writes stop part-way), a **read-only** one, **failing reads**, and **bad sectors** that fail until they are written again;
 //! - a **quota** that the reported free space does not show, and a **snapshot** that keeps the space of removed files;
 //! - a **lost** disk: unplugged ([`MemoryDisk::unplug`]: every operation fails), or its directory removed under
 //!   a running node ([`MemoryDisk::wipe`]: open files live on until they are closed, as on Unix).
@@ -23,11 +23,14 @@
 mod model;
 
 use super::{Access, Disk, DiskFile, Entry, Space, create_with};
+use hayloft_common::config::MARKER;
 use model::{Change, Inode, Node, SplitMix, State, UNBOUNDED, children, fault, not_found, parent};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
+
+const SECTOR: u64 = 512;
 
 /// A simulated data directory. Clones share it.
 #[derive(Clone)]
@@ -240,6 +243,28 @@ impl MemoryDisk {
             *durable ^= mask;
         }
         true
+    }
+
+    /// Makes the sector with this byte unreadable. Returns false if there is no such byte.
+    pub fn fail_sector(&self, path: &str, byte: u64) -> bool {
+        let mut state = self.state.lock();
+        let inode = state.file(path).filter(|inode| byte < inode.current.len() as u64);
+        inode.map(|inode| inode.bad_sectors.insert(byte / SECTOR)).is_some()
+    }
+
+    /// What a file holds now, whatever faults the disk has.
+    pub fn contents(&self, path: &str) -> Option<Vec<u8>> {
+        self.state.lock().file(path).map(|inode| inode.current.clone())
+    }
+
+    /// The bytes read from files other than the marker, which the node reads so often that it stays in the page cache.
+    pub fn read_bytes(&self) -> u64 {
+        self.state.lock().read_bytes
+    }
+
+    /// The number of operations that change something.
+    pub fn mutations(&self) -> u64 {
+        self.state.lock().mutations
     }
 
     /// Truncates a file at rest. Returns false if it does not exist.
@@ -464,6 +489,8 @@ impl DiskFile for MemoryFile {
         let growth = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
         let writable_len = bytes.len().saturating_sub(growth.saturating_sub(free_space) as usize);
         Inode::write(&mut inode.current, offset, &bytes[..writable_len]);
+        let written = offset as u64 / SECTOR..((offset + writable_len) as u64).div_ceil(SECTOR);
+        inode.bad_sectors.retain(|sector| !written.contains(sector) || sector * SECTOR < offset as u64);
         inode.pending.push(Change::Write { offset, bytes: bytes[..writable_len].to_vec() });
         if writable_len < bytes.len() { Err(error) } else { Ok(()) }
     }
@@ -491,7 +518,19 @@ impl DiskFile for MemoryFile {
         let inode = self.inode(&mut state)?;
         let rest = inode.current.get(offset as usize..).unwrap_or_default();
         let len = rest.len().min(buf.len());
+        if len > 0
+            && inode
+                .bad_sectors
+                .range(offset / SECTOR..(offset + len as u64).div_ceil(SECTOR))
+                .next()
+                .is_some()
+        {
+            return Err(fault(ErrorKind::Other, "bad sector"));
+        }
         buf[..len].copy_from_slice(&rest[..len]);
+        if state.current.get(MARKER) != Some(&Node::File(self.inode)) {
+            state.read_bytes += len as u64;
+        }
         Ok(len)
     }
 

@@ -165,8 +165,18 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(access == Access::Write).open(self.full_path(path))?;
-        Ok(self.file(file))
+        let (mut options, path) = (OpenOptions::new(), self.full_path(path));
+        options.read(true).write(access == Access::Write);
+        // An update of the access time would wake the disk, even for a read from the page cache. Only a file's owner may prevent it.
+        #[cfg(target_os = "linux")]
+        {
+            use std::os::unix::fs::OpenOptionsExt as _;
+            match options.clone().custom_flags(rustix::fs::OFlags::NOATIME.bits().cast_signed()).open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                opened => return Ok(self.file(opened?)),
+            }
+        }
+        Ok(self.file(options.open(path)?))
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {

@@ -69,7 +69,10 @@ fn holds_nothing(node: &Node, layout: &ActiveLayout) -> bool {
     let (partitions, blocks) = (&node.control.layout_store, &node.blocks.store);
     let has_rows =
         layout.has_role(node.id) || !partitions.leftovers().is_empty() || !partitions.lost().is_empty();
-    let may_have_blocks = !blocks.is_counted() || blocks.has_missing_disk() || blocks.live_bytes() > 0;
+    let may_have_blocks = !blocks.is_counted()
+        || blocks.has_missing_disk()
+        || !blocks.unlisted_disks().is_empty()
+        || blocks.live_bytes() > 0;
     !(layout.is_empty() || has_rows || may_have_blocks)
 }
 

@@ -2,19 +2,22 @@
 
 use super::drain;
 use super::state::{cluster_state, connections};
-use super::status::{ClusterState, HostStatus, LeaveProgress, SpaceUsage, Traffic};
+use super::status::{ClusterState, HostStatus, LeaveProgress, LocalNode, SpaceUsage, Traffic};
 use crate::account;
-use crate::blocks::{BlockError, BlockStore, SpaceLimit};
+use crate::blocks::{BlockError, BlockStore, DiskStats, SpaceLimit};
+use crate::disk_changes;
 use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::workers::Background;
 use hayloft_common::config::ConfigError;
 use hayloft_common::config::hosting::HostSettings;
 use hayloft_common::env::Env;
+use hayloft_common::layout::Role;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::membership::LimitedRate;
 use hayloft_proto_rpc::message::space::SpaceReport;
-use hayloft_proto_rpc::resources::{Disk, TransferRate};
+use hayloft_proto_rpc::resources::{Disk, DiskDetail, TransferRate};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +29,10 @@ pub(crate) struct Machine {
     env: Env,
     file: PathBuf,
     pub(crate) space_limit: Arc<SpaceLimit>,
-    nodes: Mutex<Vec<Arc<Background>>>,
+    /// By their numbers in `data_dir`.
+    nodes: Mutex<BTreeMap<u8, Arc<Background>>>,
+    /// Why the last change of the disks has failed.
+    pub(crate) disk_error: Mutex<Option<String>>,
     applied: Mutex<Applied>,
     /// Keeps an older reading of the file from replacing a newer one.
     refreshing: Mutex<()>,
@@ -44,8 +50,9 @@ impl Machine {
     /// Starts polling the hosting file. Fails if the file is invalid at startup, because the nodes would run without their space limit.
     pub(crate) fn start(env: &Env, file: PathBuf) -> Result<Arc<Self>, ConfigError> {
         let applied = Mutex::new(Applied { settings: HostSettings::load(&file)?, ..Applied::default() });
-        let (space_limit, nodes, refreshing) = Default::default();
-        let machine = Arc::new(Self { env: env.clone(), file, space_limit, nodes, applied, refreshing });
+        let (space_limit, nodes, disk_error, refreshing) = Default::default();
+        let machine =
+            Arc::new(Self { env: env.clone(), file, space_limit, nodes, disk_error, applied, refreshing });
         // A node sizes its reserve file by the limit as soon as it starts.
         machine.space_limit.update(machine.applied.lock().settings.capacity, 0, 0);
         let this = machine.clone();
@@ -59,8 +66,8 @@ impl Machine {
     }
 
     /// Adds a node that has started with [`Self::space_limit`].
-    pub(crate) async fn add(self: &Arc<Self>, node: &Arc<Background>) {
-        self.nodes.lock().push(node.clone());
+    pub(crate) async fn add(self: &Arc<Self>, number: u8, node: &Arc<Background>) {
+        self.nodes.lock().insert(number, node.clone());
         self.refresh().await;
         if let Some(snapshots) = node.snapshots.clone()
             && let Ok(Err(error)) = self.env.run_blocking(move || snapshots.complete()).await
@@ -68,6 +75,22 @@ impl Machine {
             tracing::warn!(%error, "cannot count the metadata snapshots; space usage will be underreported");
         }
         self.env.spawn("drain watch", drain::watch(node.clone()));
+    }
+
+    fn nodes(&self) -> Vec<Arc<Background>> {
+        self.nodes.lock().values().cloned().collect()
+    }
+
+    /// The disks of all nodes. Directories on one file system each have all of its space.
+    pub(crate) async fn disks(&self) -> Result<Vec<(DiskStats, DiskDetail)>, BlockError> {
+        let mut all = Vec::new();
+        for background in self.nodes() {
+            for disk in background.node.blocks.store.stats().await? {
+                let detail = disk_changes::detail(&background, &disk);
+                all.push((disk, detail));
+            }
+        }
+        Ok(all)
     }
 
     async fn refresh(self: &Arc<Self>) {
@@ -78,7 +101,7 @@ impl Machine {
 
     fn apply(&self) {
         let _guard = self.refreshing.lock();
-        let (before, nodes) = (self.applied.lock().clone(), self.nodes.lock().clone());
+        let (before, nodes) = (self.applied.lock().clone(), self.nodes());
         let (settings, file_error) = match HostSettings::load(&self.file) {
             Ok(settings) => (settings, None),
             Err(error) => (before.settings, Some(error.to_string())),
@@ -106,7 +129,7 @@ impl Machine {
 
     /// The first node's report, with the account of the whole machine and the earliest forecast of its nodes.
     pub(crate) async fn space(&self) -> Result<SpaceReport, RpcError> {
-        let (nodes, mut measured) = (self.nodes.lock().clone(), Vec::new());
+        let (nodes, mut measured) = (self.nodes(), Vec::new());
         for background in nodes {
             let disks = background.node.blocks.store.stats().await?;
             measured.push((background, disks));
@@ -129,19 +152,35 @@ impl Machine {
     pub(crate) async fn status(self: &Arc<Self>, first: &Background) -> Result<HostStatus, RpcError> {
         self.refresh().await;
         let (applied, nodes) = (self.applied.lock().clone(), self.nodes.lock().clone());
-        let (mut state, mut leave_progress, mut disks) =
-            (ClusterState::Healthy, LeaveProgress::SafeToWipe, Vec::new());
-        for background in &nodes {
-            let node_state = cluster_state(background);
-            state = state.min(node_state);
-            leave_progress = leave_progress.min(drain::progress(background, node_state).await?);
-            disks.extend(background.node.blocks.store.stats().await?);
+        let (mut state, mut leave_progress) = (ClusterState::Healthy, LeaveProgress::SafeToWipe);
+        let (mut local_nodes, mut disks, mut details) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, background) in &nodes {
+            let (node, node_state) = (&background.node, cluster_state(background));
+            let progress = drain::progress(background, node_state).await?;
+            (state, leave_progress) = (state.min(node_state), leave_progress.min(progress));
+            let (own, layout) = (node.blocks.store.stats().await?, node.control.cluster.layout());
+            let roles = &layout.newest().roles;
+            local_nodes.push(LocalNode {
+                number: *number,
+                id: node.id,
+                name: node.name_of(node.id),
+                capacity: roles.get(&node.id).filter(|role| !role.witness).map(|role| role.capacity),
+                copies: layout.newest().parameters.replication_factor,
+                has_remote_peers: !Role::are_disks_of_one_machine(roles.values())
+                    && roles.keys().any(|id| nodes.values().all(|local| local.node.id != *id)),
+                is_safe_to_wipe: progress == LeaveProgress::SafeToWipe,
+                disks: own.iter().map(|disk| disk.path.clone()).collect(),
+                retired_disks: node.blocks.store.retired_disks(),
+            });
+            details.extend(own.iter().map(|disk| disk_changes::detail(background, disk)));
+            disks.extend(own);
         }
-        let disks = divide_shared_space(disks).into_iter().map(|disk| Disk {
+        let disks = divide_shared_space(disks).into_iter().zip(details).map(|(disk, detail)| Disk {
             available: disk_free(&disk),
             total: disk_size(&disk),
             trouble: (!disk.health.accepts_writes()).then(|| disk.health.to_string()),
             path: disk.path,
+            detail: Some(detail),
         });
         let bandwidth = first.bandwidth.report();
         let rate =
@@ -156,10 +195,12 @@ impl Machine {
             connections: connections(first, state),
             is_leaving: applied.settings.leaving,
             leave_progress,
-            recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),
+            recovery_points: nodes.values().map(|node| node.recovery.point_ids().len()).sum(),
             file_error: applied.file_error,
             warnings: hayloft_common::warnings::current(),
             complete_ms: first.recovery.completeness.get().complete_ms,
+            nodes: local_nodes,
+            disk_error: self.disk_error.lock().clone(),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The JSON of a storage daemon's `/status`, which `hayloft status` shows on a machine without a gateway.
 
+use hayloft_common::id::NodeId;
 use hayloft_proto_rpc::message::space::SpaceAccount;
 use hayloft_proto_rpc::resources::{Disk, TransferRate};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,34 @@ pub struct HostStatus {
     /// Up to when the first node is a complete copy, in milliseconds since the Unix epoch. `null` if that is unknown.
     #[serde(default)]
     pub complete_ms: Option<u64>,
+    /// The machine's nodes. Empty up to release 0.5.
+    #[serde(default)]
+    pub nodes: Vec<LocalNode>,
+    /// Why the last change of the disks has failed.
+    #[serde(default)]
+    pub disk_error: Option<String>,
+}
+
+/// One of the machine's storage nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LocalNode {
+    /// Its number in `data_dir`.
+    pub number: u8,
+    pub id: NodeId,
+    pub name: String,
+    /// Its capacity in the newest layout; `null` without a role there, or as a witness.
+    pub capacity: Option<u64>,
+    /// The replication factor of that layout.
+    pub copies: usize,
+    /// Whether that layout has nodes of other machines.
+    pub has_remote_peers: bool,
+    /// Whether the cluster has removed it, and no longer needs its data.
+    pub is_safe_to_wipe: bool,
+    /// The paths of its entries in [`HostStatus::disks`].
+    pub disks: Vec<String>,
+    /// The paths of its retired disks, which are safe to remove.
+    pub retired_disks: Vec<String>,
 }
 
 /// A node's membership and health, ordered from worst to best.

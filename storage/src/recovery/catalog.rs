@@ -136,11 +136,15 @@ impl Catalog {
     /// Keeps the key of the node that wrote the newest state, before another node's replaces it. The disk may be needed to bring that node back.
     pub(super) fn keep_former_key(&self, disk: &dyn Disk, successor: NodeId) -> io::Result<()> {
         let Some(former) = self.newest().filter(|state| state.node != successor) else { return Ok(()) };
-        let path = key_path(former.node);
+        Self::keep_key(disk, former.node, &self.node_key)
+    }
+
+    pub(super) fn keep_key(disk: &dyn Disk, node: NodeId, key: &[u8]) -> io::Result<()> {
+        let path = key_path(node);
         if disk.exists(&path)? {
             disk.remove(&path)?;
         }
-        disk.create_filled(&path, &[&self.node_key], true)?.sync()
+        disk.create_filled(&path, &[key], true)?.sync()
     }
 
     /// The escrowed key of a node that has written one of the states.

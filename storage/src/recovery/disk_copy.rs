@@ -16,7 +16,7 @@ use crate::meta::{FullScan, KeyRange, Snapshot};
 use arc_swap::ArcSwap;
 use hayloft_common::id::ClusterId;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -420,6 +420,62 @@ impl DiskCopy {
             self.set_merged_bytes(writer.written_bytes());
         }
         writer.finish()
+    }
+
+    /// Copies those of `points` that only `source` has. An unreadable point is skipped, and the last such error is returned.
+    ///
+    /// The runs get new IDs, because each disk has written its own run under the ID of a state.
+    pub(super) fn import_points(
+        &self,
+        source: &Self,
+        points: &[u64],
+        new_id: impl Fn() -> u64,
+    ) -> Result<(), RecoveryError> {
+        let merging = self.writing.lock();
+        let (mut catalog, theirs) = ((*self.catalog()).clone(), source.catalog());
+        let Some(newest) = catalog.states.pop() else {
+            return Err(RecoveryError::NotWritten(format!("{} has no mirror yet", self.disk.name())));
+        };
+        let (mut copied, mut result) = (BTreeMap::new(), Ok(()));
+        for point in theirs.states.iter().filter(|state| points.contains(&state.id) && state.id != newest.id)
+        {
+            if catalog.state(point.id).is_some() {
+                continue;
+            }
+            let mut copy = |run: &RunInfo| {
+                if let Some(copy) = copied.get(&run.id) {
+                    return Ok(*copy);
+                }
+                let (mut entries, mut writer) = (
+                    source.read(&[*run]),
+                    RunWriter::new(&*self.disk, new_id(), self.budget.mirror_rewrite_floor()),
+                );
+                while let Some((key, value)) = entries.next()? {
+                    writer.add(&key, value.as_deref())?;
+                }
+                let copy = writer.finish()?;
+                copied.insert(run.id, copy);
+                Ok(copy)
+            };
+            match point.runs.iter().filter_map(|run| copy(run).transpose()).collect() {
+                Ok(runs) => {
+                    let position = catalog.states.iter().position(|state| state.sequence > point.sequence);
+                    let state = State { runs, is_point: true, ..point.clone() };
+                    catalog.states.insert(position.unwrap_or(catalog.states.len()), state);
+                }
+                Err(error) => result = Err(error),
+            }
+            if point.node != newest.node
+                && let Some(key) = theirs.key_of(&*source.disk, point.node)
+            {
+                Catalog::keep_key(&*self.disk, point.node, &key).map_err(RecoveryError::io(&*self.disk))?;
+            }
+        }
+        catalog.states.push(newest);
+        if catalog != *self.catalog() || !copied.is_empty() {
+            self.save(catalog, *merging)?;
+        }
+        result
     }
 
     /// Saves the catalog, and removes the runs that it does not list.

@@ -41,6 +41,8 @@ pub enum RecoveryError {
     Block(#[from] BlockError),
     #[error("no data disk has stored the node's state: {0}")]
     NotWritten(String),
+    #[error("the disk's metadata mirror could not be read yet")]
+    Unread,
     #[error("recovery points are off on this node; run `hayloft recovery-points enable`")]
     Disabled,
     #[error(

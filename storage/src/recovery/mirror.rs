@@ -5,6 +5,7 @@
 
 mod automatic;
 mod hourly;
+mod moves;
 mod reads;
 mod reports;
 
@@ -25,6 +26,7 @@ use crate::node::Node;
 use crate::tables::read::has_client_data;
 use futures::future::join_all;
 use hayloft_common::config::WorkerSettings;
+use hayloft_common::config::bandwidth::TimeRange;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto_rpc::message::point::Trigger;
@@ -128,6 +130,7 @@ pub struct Mirror {
     configured: Option<bool>,
     interval_ms: u64,
     retention_ms: u64,
+    window: Option<TimeRange>,
     inner: Mutex<Inner>,
     /// Saved with each state, so that it never wakes a disk by itself.
     pub(crate) completeness: Tracker,
@@ -179,6 +182,7 @@ impl Mirror {
             configured: settings.recovery_points,
             interval_ms: settings.recovery_point_interval.as_millis() as u64,
             retention_ms: settings.recovery_point_retention.as_millis() as u64,
+            window: settings.maintenance_window,
             inner: Mutex::new(inner),
             operation: Arc::default(),
         });
@@ -388,7 +392,9 @@ impl Mirror {
         let are_disks_idle = !inner.disks.values().any(|disk| disk.is_busy());
         let catalogs: Vec<_> = inner.catalogs().collect();
         let store = &self.node.blocks.store;
-        let has_all_catalogs = catalogs.len() == store.disks().len() && !store.has_missing_disk();
+        let has_all_catalogs = catalogs.len() == store.disks().len()
+            && !store.has_missing_disk()
+            && store.unlisted_disks().is_empty();
         let written =
             catalogs.iter().filter_map(|catalog| catalog.newest()).map(|state| state.sequence).max();
         for point in inner.schedule.points.clone() {
@@ -420,7 +426,11 @@ impl Mirror {
             inner.changed_at.get_or_insert(env.now());
         }
         let is_active = !self.is_frozen();
-        let has_expired = is_active && self.expire(&mut inner.schedule);
+        // An expiry alone is no reason to wake the disks outside the window.
+        let may_write = inner.changed_at.is_some()
+            || self.is_low_on_space()
+            || self.window.is_none_or(|window| window.contains_local(env.wall_millis()));
+        let has_expired = is_active && may_write && self.expire(&mut inner.schedule);
         let takes_points = is_active && self.is_enabled(&inner.schedule);
         let is_hourly_due = takes_points && self.plan_hourly_point(inner);
         if !inner.needs_daily_point() && !self.engine.has_data_changes() && inner.unwritten.is_none() {

@@ -3,9 +3,9 @@
 use super::{HandlerResult, Request, Service, reply};
 use crate::account;
 use crate::blocks::DiskStats;
+use crate::disk_changes;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
-use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::tables::read::has_client_data;
 use crate::workers::repair::{backlog, block_scan, lag};
 use hayloft_common::layout::{Partition, StagedChanges};
@@ -16,9 +16,9 @@ use hayloft_proto_rpc::message::block::ShareStats;
 use hayloft_proto_rpc::message::completeness::ReadCompleteness;
 use hayloft_proto_rpc::message::evidence::Evidence;
 use hayloft_proto_rpc::message::membership::{
-    AcceptLayout, AnnounceGateway, DeregisterGateway, DiskStatus, Exchange, Inventory, LearnLayout,
-    ListGateways, NodeReport, NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout,
-    ReadReport, ReadStatus, StageChanges,
+    AcceptLayout, AnnounceGateway, DeregisterGateway, Exchange, Inventory, LearnLayout, ListGateways,
+    NodeReport, NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout, ReadReport,
+    ReadStatus, StageChanges,
 };
 use hayloft_proto_rpc::message::operate::WorkerInfo;
 use std::collections::BTreeSet;
@@ -220,16 +220,8 @@ impl Service {
             epoch: self.node.control.cluster.layout().epoch,
             uptime_secs: self.node.env.now().saturating_sub(self.node.started).as_secs(),
             metadata,
-            disks: divide_shared_space(disks)
-                .into_iter()
-                .map(|disk| DiskStatus {
-                    healthy: disk.health.accepts_writes(),
-                    health: disk.health.to_string(),
-                    available: disk_free(&disk),
-                    total: disk_size(&disk),
-                    path: disk.path,
-                })
-                .collect(),
+            disks: disk_changes::statuses(&self.background, disks),
+            retired_disks: self.node.blocks.store.retired_disks(),
         })
     }
 }

@@ -1,12 +1,14 @@
 //! The state that the background workers share with each other and with the request handlers that trigger them.
 
 use super::Settings;
+use super::disks::drain::DrainStatus;
 use super::error::WorkerError;
 use super::state::block_state::BlockWork;
 use super::state::clock_monitor::ClockMonitor;
 use super::state::findings::Verification;
 use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;
+use crate::blocks::{DiskId, DiskRecords};
 use crate::commit::Job;
 use crate::completeness::Tracker;
 use crate::meta::{Engine, MetaError, Space};
@@ -53,6 +55,9 @@ pub struct Background {
     pub snapshots: Option<Arc<Snapshots>>,
     pub recovery: Arc<Mirror>,
     pub host: Mutex<HostState>,
+    /// The stored record of the disks. It is locked while the set of disks changes.
+    pub(crate) saved_disks: tokio::sync::Mutex<Option<DiskRecords>>,
+    pub(crate) drains: Mutex<BTreeMap<DiskId, DrainStatus>>,
     /// The gateways that have announced themselves.
     pub gateways: Directory,
 }
@@ -97,6 +102,8 @@ impl Background {
             snapshots,
             recovery,
             host: Mutex::default(),
+            saved_disks: tokio::sync::Mutex::default(),
+            drains: Mutex::default(),
             gateways: Directory::default(),
         }
     }

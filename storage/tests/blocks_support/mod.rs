@@ -1,5 +1,6 @@
 //! Shared helpers for the block store tests.
 pub(crate) mod on_node;
+pub(crate) mod single;
 
 use bytes::Bytes;
 use hayloft_common::block;

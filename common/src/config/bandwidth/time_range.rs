@@ -67,6 +67,11 @@ impl TimeRange {
         }
     }
 
+    /// Whether the range contains this instant, in the machine's time zone.
+    pub fn contains_local(self, wall_ms: u64) -> bool {
+        self.contains(TimeOfDay::local(wall_ms))
+    }
+
     pub(super) fn overlaps(self, other: Self) -> bool {
         self.contains(other.start) || other.contains(self.start)
     }

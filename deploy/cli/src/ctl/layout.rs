@@ -123,6 +123,9 @@ pub struct Assign {
     /// A node to remove in the same change; may be repeated
     #[arg(long, value_name = "NODE")]
     replace: Vec<String>,
+    /// Apply the change at once. Refused if other changes are staged
+    #[arg(long)]
+    apply: bool,
 }
 
 /// Parameters of the cluster.
@@ -170,9 +173,11 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
         LayoutCommand::Choose(options) => layout_choose::run(client, options).await,
         LayoutCommand::Assign(assign) => {
             let (layout, status) = known_nodes(client).await?;
-            let update =
-                UpdateClusterLayout { roles: assignments(assign, &layout, &status)?, parameters: None };
-            stage_changes(client, &update).await
+            let roles = assignments(assign, &layout, &status)?;
+            if assign.apply {
+                return apply_roles(client, &layout, roles).await;
+            }
+            stage_changes(client, &UpdateClusterLayout { roles, parameters: None }).await
         }
         LayoutCommand::Remove { nodes } => {
             let (layout, status) = known_nodes(client).await?;
@@ -286,6 +291,40 @@ pub(super) async fn stage_changes(client: &Client, update: &UpdateClusterLayout)
         + &show_warnings(&layout.warnings)
         + "\nNothing is applied yet: see `hayloft layout show`, then `hayloft layout apply`.\n";
     Ok(Report::new(json, text))
+}
+
+/// Stages and applies `roles`, and nothing else.
+pub(super) async fn apply_roles(
+    client: &Client,
+    layout: &ClusterLayout,
+    roles: Vec<RoleChange>,
+) -> anyhow::Result<Report> {
+    anyhow::ensure!(
+        !has_other_staged_changes(layout, &roles),
+        "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"
+    );
+    stage_changes(client, &UpdateClusterLayout { roles, parameters: None }).await?;
+    apply(client, layout.version.saturating_add(1), false).await
+}
+
+/// Whether anything is staged that `changes` do not overwrite.
+pub(super) fn has_other_staged_changes(layout: &ClusterLayout, changes: &[RoleChange]) -> bool {
+    let is_other = |staged: &RoleChange| changes.iter().all(|change| change.id() != staged.id());
+    layout.staged_parameters.is_some() || layout.staged_role_changes.iter().any(is_other)
+}
+
+/// Applies a node's new capacity. A node without a role gets the zone and the tags of `sibling`.
+pub(crate) async fn set_capacity(
+    client: &Client,
+    id: NodeId,
+    sibling: NodeId,
+    capacity: u64,
+) -> anyhow::Result<()> {
+    let (_, layout) = get_layout(client).await?;
+    let role =
+        role_of(&layout, id).or_else(|| role_of(&layout, sibling)).context("the machine has no role")?;
+    let role = NodeRole { capacity: Some(capacity), ..role };
+    apply_roles(client, &layout, vec![RoleChange::Assign { id, role }]).await.map(drop)
 }
 
 /// Stages the replication factor, and applies all staged changes. It validates as much as possible first, so that a rejected factor is
@@ -410,6 +449,7 @@ mod tests {
             no_witness: false,
             tags: Vec::new(),
             replace: Vec::new(),
+            apply: false,
         }
     }
 

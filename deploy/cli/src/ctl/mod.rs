@@ -48,6 +48,7 @@ mod token;
 
 pub(crate) use apply::round_down_to_three_digits;
 use hayloft_common::boxed;
+pub(crate) use layout::set_capacity;
 pub use report::Report;
 pub(crate) use signer::Signer;
 pub use status::ConfigLocation;

@@ -1,7 +1,8 @@
 //! `hayloft node`: replaces a storage node with another, or forgets one that is permanently down.
 
-use super::apply::{apply, parse_capacity};
+use super::apply::parse_capacity;
 use super::find::{find_node, known_nodes, node_label, require_exact_node};
+use super::layout::apply_roles;
 use super::layout::{role_of, stage_changes};
 use super::report::Report;
 use crate::client::Client;
@@ -60,25 +61,13 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
     }
     let (layout, status) = known_nodes(client).await?;
     let roles = changes(replace, &layout, &status)?;
-    anyhow::ensure!(
-        !replace.apply || !has_other_staged_changes(&layout, &roles),
-        "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"
-    );
-    let update = UpdateClusterLayout { roles, parameters: None };
-    let report = stage_changes(client, &update).await?;
     if !replace.apply {
-        return Ok(report);
+        return stage_changes(client, &UpdateClusterLayout { roles, parameters: None }).await;
     }
     let label = |node| find_node(node, &layout, &status).map(|id| node_label(id, &status));
     let heading = format!("Node {} replaces node {}.\n", label(&replace.new)?, label(&replace.old)?);
-    let applied = apply(client, layout.version.saturating_add(1), false).await?;
+    let applied = apply_roles(client, &layout, roles).await?;
     Ok(Report { text: heading + &applied.text, ..applied })
-}
-
-/// Whether anything is staged that `changes` do not overwrite.
-fn has_other_staged_changes(layout: &ClusterLayout, changes: &[RoleChange]) -> bool {
-    let is_other = |staged: &RoleChange| changes.iter().all(|change| change.id() != staged.id());
-    layout.staged_parameters.is_some() || layout.staged_role_changes.iter().any(is_other)
 }
 
 /// The changes to stage, or why the node can't be replaced.
@@ -138,6 +127,7 @@ fn changes(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ctl::layout::has_other_staged_changes;
     use hayloft_common::id::NodeId;
     use serde_json::json;
 

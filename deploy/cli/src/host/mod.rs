@@ -1,7 +1,8 @@
-//! Commands for the person who hosts a node: `hayloft capacity`, `hayloft leave`, and `hayloft status` on a machine without a gateway.
+//! Commands for the person who hosts a node: `hayloft capacity`, `hayloft disk`, `hayloft leave`, and `hayloft status` on a machine without a gateway.
 //!
 //! They need no gateway and no admin token. They write the host settings file, which the storage daemon watches, and read the daemon's `/status`.
 
+pub mod disk;
 pub(crate) mod local;
 mod show;
 
@@ -62,6 +63,8 @@ fn parse_limit(text: &str) -> Result<Limit, String> {
 /// This machine's storage daemon.
 struct LocalNode {
     config: StorageConfig,
+    config_file: PathBuf,
+    /// The host settings.
     file: PathBuf,
 }
 
@@ -80,7 +83,7 @@ impl LocalNode {
             ),
             _ => error.into(),
         })?;
-        Ok(Self { file: hosting::path(config.hosting_file.as_deref(), &path), config })
+        Ok(Self { file: hosting::path(config.hosting_file.as_deref(), &path), config, config_file: path })
     }
 
     fn settings(&self) -> anyhow::Result<HostSettings> {
@@ -92,30 +95,36 @@ impl LocalNode {
         edit_file(&self.file, "hosting_file", || self.settings().map(change)).map(drop)
     }
 
-    /// Fetches the daemon's status and formats it with `text`. The daemon reloads the host settings file before it responds.
-    async fn report(
-        &self,
-        instance: &Instance,
-        text: fn(&HostStatus) -> String,
-    ) -> anyhow::Result<NodeReport> {
+    /// The daemon's status; `None` if it is not running. The daemon reloads the host settings file before it responds.
+    async fn status(&self) -> anyhow::Result<Option<HostStatus>> {
         let admin = &self.config.admin;
         let addr = admin
             .api_bind_addr
             .as_deref()
             .context("the storage node has no port to ask: set admin.api_bind_addr")?;
         let error = match fetch_status(&local_url(addr), admin.metrics_token()).await {
-            Ok(status) => return Ok(NodeReport::Running(show::report(&status, text(&status)))),
+            Ok(status) => return Ok(Some(status)),
             Err(error) => error,
         };
         match error.downcast_ref() {
-            Some(FetchError::NotRunning(_)) => {
-                Ok(NodeReport::Stopped(show::stopped(self.settings()?, instance)))
-            }
+            Some(FetchError::NotRunning(_)) => Ok(None),
             Some(FetchError::Refused(_, StatusCode::NOT_FOUND)) => {
                 bail!("the storage node still runs an older release: restart it to run the installed one")
             }
             _ => Err(error),
         }
+    }
+
+    /// Fetches the daemon's status and formats it with `text`.
+    async fn report(
+        &self,
+        instance: &Instance,
+        text: fn(&HostStatus) -> String,
+    ) -> anyhow::Result<NodeReport> {
+        Ok(match self.status().await? {
+            Some(status) => NodeReport::Running(show::report(&status, text(&status))),
+            None => NodeReport::Stopped(show::stopped(self.settings()?, instance)),
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::paths::{Kind, Paths};
 use crate::instance::{PACKAGED_GATEWAY, PACKAGED_STORAGE};
+use hayloft_common::config::{DataDir, Preallocate};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
@@ -132,12 +133,72 @@ pub(super) fn with_item(text: &str, key: &str, item: &str) -> anyhow::Result<Str
     Ok(edited)
 }
 
+/// Replaces the value of `data_dir`. The rest of the file is unchanged.
+pub(crate) fn with_data_dirs(text: &str, dirs: &[DataDir]) -> anyhow::Result<String> {
+    let has_nodes = dirs.iter().any(|dir| dir.node > 1);
+    let entry = |dir: &DataDir| {
+        let preallocate = dir.preallocate.map(|choice| match choice {
+            Preallocate::Auto => "auto",
+            Preallocate::Always => "always",
+            Preallocate::Never => "never",
+        });
+        let options = [
+            dir.capacity.map(|bytes| format!(", capacity = {bytes}")),
+            dir.read_only.then(|| ", read_only = true".to_owned()),
+            preallocate.map(|choice| format!(", preallocate = \"{choice}\"")),
+            has_nodes.then(|| format!(", node = {}", dir.node)),
+        ];
+        match options.into_iter().flatten().collect::<String>() {
+            options if options.is_empty() => string(dir.path.display()),
+            options => format!("{{ {}{options} }}", path_line("path", &dir.path)),
+        }
+    };
+    let (entries, newline): (Vec<_>, _) =
+        (dirs.iter().map(entry).collect(), if text.contains("\r\n") { "\r\n" } else { "\n" });
+    let value = if has_nodes {
+        format!("[{newline}    {},{newline}]", entries.join(&format!(",{newline}    ")))
+    } else {
+        format!("[{}]", entries.join(", "))
+    };
+    let table = DeTable::parse(text)?;
+    let old =
+        table.get_ref().iter().find(|(name, _)| name.get_ref() == "data_dir").map(|(_, old)| old.span());
+    let Some(old) = old.filter(|old| text[..old.start].trim_end_matches([' ', '\t']).ends_with('=')) else {
+        anyhow::bail!("it has no line `data_dir = …`");
+    };
+    Ok([&text[..old.start], &value, &text[old.end..]].concat())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use hayloft_common::config::{GatewayConfig, StorageConfig};
     use hayloft_common::file::replace_private;
     use hayloft_common::sha256::Sha256;
+
+    #[test]
+    fn any_list_of_disks_is_written_in_place_and_parses_back() {
+        let plain = DataDir::new("/mnt/a \"b\"\n[log]");
+        let lists = [
+            vec![plain.clone()],
+            vec![
+                DataDir { read_only: true, ..plain.clone() },
+                DataDir { capacity: Some(12_345), ..DataDir::new("/b") },
+            ],
+            vec![plain, DataDir { node: 2, preallocate: Some(Preallocate::Never), ..DataDir::new("/b") }],
+        ];
+        for old in ["'/old'", "[\r\n  '/old', # first\r\n  { path = '/other' },\r\n]"] {
+            for dirs in &lists {
+                let text = format!(
+                    "# mine\nmetadata_dir = '/m'\nroster_file = '/r'\ndata_dir = {old} # disks\n[log]\n"
+                );
+                let edited = with_data_dirs(&text, dirs).unwrap();
+                assert_eq!(&StorageConfig::parse(&edited).unwrap().data_dir, dirs);
+                assert!(edited.starts_with("# mine\n") && edited.ends_with(" # disks\n[log]\n"), "{edited}");
+            }
+        }
+        assert!(with_data_dirs("[[data_dir]]\npath = '/a'\n", &lists[0]).is_err());
+    }
 
     #[test]
     fn the_packaged_files_never_change() {

@@ -11,6 +11,7 @@ use super::users::User;
 use crate::ctl::round_down_to_three_digits;
 use crate::instance::Instance;
 use hayloft_common::config::size::human_size;
+use hayloft_common::config::{MARKER, StorageConfig};
 use hayloft_common::file::{chown_advice, list_own};
 use hayloft_storage::adoption::UsedDisk;
 use hayloft_storage::disk::Backing;
@@ -195,6 +196,46 @@ pub(super) fn check(
         ));
     }
     Ok(Disks { dirs, nodes: Vec::new(), used, capacity })
+}
+
+/// Validates a directory for a node that is set up already. Changes nothing. Returns its free bytes, and a warning if it is not on a disk of its own.
+pub(super) fn check_added(
+    paths: &Paths,
+    config: &StorageConfig,
+    dir: &Path,
+    user: Option<User>,
+) -> anyhow::Result<(u64, Option<String>)> {
+    let (root, added) = (ResolvedDir::of(paths.prefix().to_owned())?, ResolvedDir::of(dir.to_owned())?);
+    let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
+    let is_sandboxed = services::is_systemd_running(paths);
+    AccessConstraints { root: &root.real, unmounted, is_sandboxed, user }.check(&added)?;
+    for (other, other_dir) in Neighbours::of(paths)?.dirs() {
+        if ResolvedDir::of(other_dir.clone()).is_ok_and(|resolved| resolved.overlaps(&added)) {
+            anyhow::bail!(DiskError::OtherInstance {
+                dir: dir.to_owned(),
+                other_dir: other_dir.clone(),
+                other: other.clone()
+            });
+        }
+    }
+    let mut warning = None;
+    let others = config.data_dir.iter().map(|other| &other.path).filter(|other| *other != dir);
+    // A path that cannot be resolved leads to a disk that is gone.
+    for other in others.chain([&config.metadata_dir]).filter_map(|other| ResolvedDir::of(other.clone()).ok())
+    {
+        anyhow::ensure!(!other.overlaps(&added), DiskError::Overlap(other.dir, dir.to_owned()));
+        if other.real == other.existing
+            && (other.device == added.device || other.backing.overlaps(&added.backing))
+        {
+            warning.get_or_insert(format!(
+                "{} is on the same disk or pool as {}. Check that the new disk is mounted there",
+                dir.display(),
+                other.dir.display()
+            ));
+        }
+    }
+    check_directory(&added, paths, dir.join(MARKER).exists())?;
+    Ok((free_bytes(&added.existing)?, warning))
 }
 
 /// The directories of `--data`, or else the default one.

@@ -167,11 +167,7 @@ impl Files {
 
     /// Replaces the content of a file, preserving its owner and mode. A symbolic link is followed, not replaced.
     pub(super) fn edit(&mut self, path: &Path, content: &[u8]) -> Result<(), FileError> {
-        let edit = |target: PathBuf| {
-            let old = fs::metadata(&target)?;
-            replace(&target, content, old.mode() & 0o7777, Some(old.uid()), Some(old.gid()))
-        };
-        path.canonicalize().and_then(edit).map_err(failed("write", path))?;
+        edit_keeping_owner(path, content).map_err(failed("write", path))?;
         self.written.push(path.to_owned());
         Ok(())
     }
@@ -213,9 +209,22 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
+/// As [`Files::edit`], without the lock.
+pub(crate) fn edit_keeping_owner(path: &Path, content: &[u8]) -> io::Result<()> {
+    let target = path.canonicalize()?;
+    let old = fs::metadata(&target)?;
+    replace(&target, content, old.mode() & 0o7777, Some(old.uid()), Some(old.gid()))
+}
+
 /// Replaces a file atomically. The owner is set before the file is renamed into place, so that no crash leaves a file that the services
 /// cannot read.
-fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+pub(super) fn replace(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    uid: Option<u32>,
+    gid: Option<u32>,
+) -> io::Result<()> {
     replace_with(path, content, |file| {
         fchown(file, uid, gid)?;
         file.set_permissions(Permissions::from_mode(mode)).or_else(unless_modes_are_fixed)

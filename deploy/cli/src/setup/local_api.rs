@@ -15,7 +15,7 @@ pub(crate) fn url(bind: &str) -> String {
 
 /// Creates an admin client for the local gateway. Command-line options override its configuration. The environment is ignored,
 /// because it may name another gateway.
-pub(super) fn gateway(config: &GatewayConfig, given: &Connection) -> anyhow::Result<Client> {
+pub(crate) fn gateway(config: &GatewayConfig, given: &Connection) -> anyhow::Result<Client> {
     if given.admin_url.is_some() || given.cluster.is_some() {
         return given.client();
     }

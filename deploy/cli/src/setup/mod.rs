@@ -20,6 +20,7 @@ mod machine;
 mod names;
 mod neighbours;
 mod network;
+pub(crate) mod new_disk;
 mod new_key;
 mod options;
 mod outcome;
@@ -34,7 +35,9 @@ mod take_over;
 pub(crate) mod unattended;
 mod users;
 
-pub(crate) use local_api::url as local_url;
+pub(crate) use config::with_data_dirs;
+pub(crate) use files::edit_keeping_owner;
+pub(crate) use local_api::{gateway as local_gateway, url as local_url};
 pub(crate) use names::{from_host, parse_name, parse_zone};
 pub(crate) use network::{Address, DEFAULT_RPC_PORT, all_interfaces};
 pub(crate) use options::parse_capacity;

@@ -97,8 +97,8 @@ impl RestorableNodes {
         }
         for number in diskless_nodes {
             outcome.warn(format!(
-                "disk {number} of this machine's {} disks is missing, so its node stays down. Add that disk, or a new one, to `data_dir` with \
-                 `node = {number}`, and restart the storage service",
+                "disk {number} of this machine's {} disks is missing, so its node stays down. Add that disk, or a new one, with \
+                 `hayloft disk add`",
                 self.keys.len()
             ));
         }

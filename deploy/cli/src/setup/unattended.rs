@@ -139,9 +139,9 @@ impl Settings {
                 warnings.join(" ")
             );
             warnings.push(format!(
-                "--data {} is ignored after the first start. To use the disk, add it to `data_dir` in {}.",
+                "--data {} is ignored after the first start. To use the disk, run `hayloft disk add {}`.",
                 dir.display(),
-                config.display()
+                hayloft_common::text::shell_word(dir)
             ));
         }
         Ok(warnings)

@@ -33,7 +33,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
 pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "../../../../deploy/docs/":
     "README.md" "access-control.md" "admin-api.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
-    "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "emergencies.md" "encryption.md" "erasure-coding.md"
+    "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "disks.md" "emergencies.md" "encryption.md" "erasure-coding.md"
     "extract.md" "gateways.md" "hardware.md" "hosting.md" "households.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
     "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "recovery-points.md" "replication.md" "restore.md"

@@ -187,6 +187,10 @@ pub(super) fn is_unmounted(health: &str) -> bool {
     health.contains("mounted")
 }
 
+fn is_offline(disk: &DiskStatus) -> bool {
+    is_unmounted(&disk.health) || ["failed", "hanging"].iter().any(|state| disk.health.starts_with(state))
+}
+
 pub(super) fn is_full(disk: &DiskStatus) -> bool {
     disk.health.starts_with("full")
 }
@@ -506,10 +510,10 @@ impl Facts {
         self.reports().map(|report| report.lost_blocks).max().unwrap_or(0)
     }
 
-    /// Names a disk that a node lacks, but that may only be unmounted. Its blocks count as lost until it returns or is replaced.
+    /// Names a disk that a node cannot read, but that may still have its blocks. They count as lost until it returns or is given up.
     pub(crate) fn missing_disk(&self) -> Option<String> {
         self.reports_by_node().find_map(|(id, report)| {
-            let disk = report.status.disks.iter().find(|disk| is_unmounted(&disk.health))?;
+            let disk = report.status.disks.iter().find(|disk| is_offline(disk))?;
             Some(format!("disk {} of {}", disk.path, self.name(id)))
         })
     }

@@ -95,8 +95,14 @@ kinds! {
         DiskReadOnly "Disk {subject} is read-only."
         DiskFailed "Disk {subject} has failed."
     }
-    "disaster-recovery.md#retire-a-disk-before-it-fails" {
-        DiskRetiring "Disk {subject} is configured as read-only."
+    "disks.md#retire-a-disk" {
+        DiskRetiring "Disk {subject} is being retired."
+    }
+    "disks.md#a-disk-is-missing" {
+        DiskUnlisted "Disk {subject} is missing: it has {measure} of data, but is not listed in `data_dir`."
+    }
+    "disks.md#disk-errors" {
+        DiskErrors "Disk {subject} has had errors: {measure}."
     }
     "disaster-recovery.md#recover-lost-or-corrupt-metadata" {
         MetadataUnwritable "The metadata disk on {subject} takes no writes."

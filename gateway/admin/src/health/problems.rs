@@ -10,11 +10,13 @@ use super::next_steps::has_live_majority;
 use super::problem::{Problem, Subject};
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
+use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
 use hayloft_common::text::shell_word;
 use hayloft_gateway_http::tls::Renewal;
 use hayloft_proto::admin::{NodeState, Unit};
+use hayloft_proto::message::membership::DiskStatus;
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -279,7 +281,11 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
 
 fn disk_failures(node: &Subject, report: &NodeReport) -> Vec<Problem> {
     let failed = report.status.disks.iter().filter(|disk| !disk.healthy && !is_full(disk));
-    let mut found: Vec<_> = failed.map(|disk| unwritable_disk(&disk.path, node, &disk.health)).collect();
+    let mut found: Vec<_> = failed
+        .map(|disk| {
+            leaving_disk(node, disk).unwrap_or_else(|| unwritable_disk(&disk.path, node, &disk.health))
+        })
+        .collect();
     if !report.metadata_writable && !matches!(report.status.metadata, (0, 1..)) {
         found.push(Problem::new(
             Kind::MetadataUnwritable,
@@ -288,6 +294,39 @@ fn disk_failures(node: &Subject, report: &NodeReport) -> Vec<Problem> {
         ));
     }
     found
+}
+
+/// The problem of a disk that is retiring, or that `data_dir` no longer lists.
+fn leaving_disk(node: &Subject, disk: &DiskStatus) -> Option<Problem> {
+    let (detail, path) = (disk.detail.as_ref()?, shell_word(&disk.path));
+    let give_up = format!("run `hayloft disk retire {path} --lost` on that machine");
+    let (kind, advice) = match &detail.obstacle {
+        _ if !detail.is_listed => (
+            Kind::DiskUnlisted,
+            format!(
+                "Mount it, and run `hayloft disk add {path}` on that machine. If it is gone for good, {give_up}."
+            ),
+        ),
+        _ if !detail.is_retiring => return None,
+        _ if detail.is_offline => (
+            Kind::DiskMissing,
+            format!("Its retirement is not finished: connect it again. If it is gone for good, {give_up}."),
+        ),
+        Some(obstacle) => (
+            Kind::DiskRetiring,
+            format!(
+                "Its data cannot move: {obstacle}. Keep it connected, and see `hayloft disk list` on that machine."
+            ),
+        ),
+        None => (
+            Kind::DiskRetiring,
+            format!(
+                "Keep it connected until `hayloft disk list` on that machine says that it is safe to remove. Left to move: {}.",
+                human_size(detail.used_bytes)
+            ),
+        ),
+    };
+    Some(Problem::new(kind, node.disk(&disk.path), advice).measure(detail.used_bytes, Unit::Bytes))
 }
 
 /// Builds the problem for a disk that takes no writes. Parses `health`, which nodes report as text in the form `STATE: CAUSE`.
@@ -309,6 +348,11 @@ fn unwritable_disk(path: &str, node: &Subject, health: &str) -> Problem {
         (Kind::DiskNotIndexed, "Keep it mounted, and restart the node. Its data is intact.")
     } else if state == "hanging" {
         (Kind::DiskHanging, "Check its cable and the kernel's log. It returns by itself when it responds.")
+    } else if cause.contains("in many places") {
+        (
+            Kind::DiskReadOnly,
+            "Its data is moving to the other disks. Run `hayloft disk retire PATH` on that machine, and replace it.",
+        )
     } else if state.starts_with("read-only") {
         (Kind::DiskReadOnly, REPAIR)
     } else {
@@ -373,7 +417,7 @@ mod tests {
                 "appeared after the node had rebuilt its metadata",
                 true,
             ),
-            ("read-only: configured".into(), "is configured as read-only", false),
+            ("read-only: configured".into(), "is being retired", false),
             ("hanging: I/O requests are not completing".into(), "does not respond", false),
         ] {
             let found = unwritable_disk("/mnt/a b", &Subject::node(NodeId([1; 32]), "nas"), &health);

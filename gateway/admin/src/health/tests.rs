@@ -21,7 +21,7 @@ pub(super) fn id(node: usize) -> NodeId {
 
 fn disk(available: u64, healthy: bool) -> DiskStatus {
     let health = if healthy { "healthy" } else { "failed" }.to_owned();
-    DiskStatus { path: "/data".into(), available, total: available, health, healthy }
+    DiskStatus { path: "/data".into(), available, total: available, health, healthy, detail: None }
 }
 
 pub(super) fn healthy_node(node: usize) -> NodeFacts {
@@ -35,7 +35,15 @@ pub(super) fn healthy_node(node: usize) -> NodeFacts {
         signature: None,
     };
     let disks = vec![disk(100 * GB, true)];
-    let status = NodeStatus { info, epoch: 1, uptime_secs: 1, metadata: (GB, GB), disks, to_fetch: None };
+    let status = NodeStatus {
+        info,
+        epoch: 1,
+        uptime_secs: 1,
+        metadata: (GB, GB),
+        disks,
+        retired_disks: Vec::new(),
+        to_fetch: None,
+    };
     let report = NodeReport {
         status,
         synced: 1,

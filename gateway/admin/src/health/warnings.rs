@@ -18,6 +18,7 @@ use super::spool::{nearly_full_spool, witness_status};
 use hayloft_common::capability::{Capability, OldMember, list_members};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::text::shell_word;
 use hayloft_proto::admin::{NodeState, Unit, WarningLevel};
 use hayloft_proto::message::operate::WorkerInfo;
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     all.extend(other_cluster_warning(facts));
     all.extend(recovery_warnings(facts));
     all.extend(failing_workers(facts).chain(feeds).chain(open_review(facts)).map(Warning::fault));
+    all.extend(disk_errors(facts));
     all.extend(leave_requests(facts));
     all.extend(unreturned_space(facts).into_iter().chain(forecasts(facts)).map(Warning::notice));
     if let Some(spool) = witness_status(facts).as_ref().and_then(nearly_full_spool) {
@@ -48,6 +50,24 @@ pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     all.extend(unfinished.into_iter().flatten().map(Warning::risk));
     all.sort_by_key(|warning| warning.level);
     all
+}
+
+/// An acceptance covers one count, so a further error raises the warning again. An offline disk is a problem of its own.
+fn disk_errors(facts: &Facts) -> impl Iterator<Item = Warning> {
+    let disks = facts
+        .reports_by_node()
+        .flat_map(|(id, report)| report.status.disks.iter().map(move |disk| (id, disk)));
+    disks.filter_map(|(id, disk)| {
+        let detail = disk.detail.as_ref().filter(|detail| detail.errors > 0 && !detail.is_offline && !detail.is_retiring)?;
+        let advice = format!(
+            "Most recently, {}. Check its cable and its SMART values. If the count keeps rising, run `hayloft disk replace {} NEW` on that machine.",
+            detail.last_error.as_deref()?,
+            shell_word(&disk.path)
+        );
+        let problem = Problem::new(Kind::DiskErrors, facts.subject(id).disk(&disk.path), advice);
+        let occurrence = format!("errors of disk {} of {id}: {}", detail.id.as_deref()?, detail.errors);
+        Some(Warning::incident(problem.measure(detail.errors, Unit::Count), [occurrence]))
+    })
 }
 
 /// The errors themselves are left out, because they can name objects.

@@ -91,6 +91,7 @@ mod tests {
     #[test]
     fn a_node_keeps_a_reserve_and_counts_only_its_part_of_the_data() {
         let disk = |available, healthy| DiskStatus {
+            detail: None,
             path: String::new(),
             available,
             total: 1000,

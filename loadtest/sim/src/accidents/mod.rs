@@ -225,7 +225,7 @@ impl Scenario<'_> {
             }
             Accident::LoseDisks(host) => {
                 world.crash(host, true, 0);
-                (0..world.knobs.disks).for_each(|disk| world.new_disk(host, disk));
+                (0..world.disks(host).len()).for_each(|disk| world.new_disk(host, disk));
             }
             Accident::RollBack(host) => {
                 world.crash(host, true, 0);

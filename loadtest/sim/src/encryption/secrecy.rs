@@ -5,7 +5,6 @@ use super::marked::needles;
 use crate::net::HostId;
 use crate::scan::Scanner;
 use crate::world::World;
-use hayloft_storage::disk::{Access, Disk as _};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
 use std::collections::BTreeSet;
 
@@ -42,11 +41,8 @@ pub(super) fn stored_on(world: &World, host: HostId) -> anyhow::Result<BTreeSet<
             Step::Next
         })?;
     }
-    for disk in (0..world.knobs.disks).map(|disk| world.disk(host, disk)) {
-        for path in disk.files() {
-            let file = disk.open(&path, Access::Read)?;
-            scanner.scan(&file.read_range(0, file.len()? as usize)?);
-        }
+    for disk in world.disks(host) {
+        disk.files().iter().filter_map(|path| disk.contents(path)).for_each(|bytes| scanner.scan(&bytes));
     }
     Ok(scanner.found)
 }

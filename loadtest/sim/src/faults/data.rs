@@ -1,10 +1,12 @@
-//! Storage faults: bit rot, lost and full disks, full, lost and torn metadata, and failing roster files.
+//! Storage faults: bit rot, bad sectors, lost and full disks, full, lost and torn metadata, and failing roster files.
 
 use super::super::log::FAULT;
 use super::super::world::{World, WriteFault};
 use super::draw::{any, any_storage, fault_duration, later};
 use super::ledger::Ledger;
 use hayloft_storage::blocks::MARKER;
+use hayloft_storage::blocks::format::{BLOCKS, SEGMENTS};
+use hayloft_storage::disk::Disk as _;
 use hayloft_storage::recovery;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
@@ -32,6 +34,26 @@ pub(super) fn bit_rot(world: &World, ledger: &Ledger, random: &mut StdRng) {
     }
 }
 
+/// The most blocks that share a sector.
+const BLOCKS_PER_SECTOR: usize = 6;
+
+/// Makes one sector of a block file unreadable.
+pub(super) fn bad_sector(world: &World, ledger: &Ledger, random: &mut StdRng) {
+    let Some(host) = any_storage(world, random).filter(|host| ledger.try_reserve_loss(*host)) else { return };
+    let Some(disk) = any(random, &world.disks(host)) else { return };
+    let mut files = disk.files();
+    files.retain(|path| [SEGMENTS, BLOCKS].iter().any(|dir| path.starts_with(dir)));
+    let Some(file) = any(random, &files) else { return };
+    let byte = random.random_range(0..=disk.contents(&file).map_or(0, |bytes| bytes.len() as u64));
+    if disk.fail_sector(&file, byte) {
+        (0..BLOCKS_PER_SECTOR).for_each(|_| world.record_corruption(host));
+        world.log.event(
+            FAULT,
+            format!("byte {byte} of {file} on {} of {} is unreadable", disk.name(), world.name(host)),
+        );
+    }
+}
+
 /// A disk is unplugged, or its directory removed, while the node runs. Later the operator puts an empty one in its
 /// place and starts the node again.
 pub(super) fn disk_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
@@ -50,6 +72,8 @@ pub(super) fn disk_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let duration = fault_duration(random);
     let seed = random.next_u64();
     later(world, duration, move |world| {
+        // The operator may have reordered the disks, or retired this one.
+        let Some(disk) = world.position_of(host, &lost.name()) else { return };
         world.log.event(FAULT, format!("{} stops and gets a new disk {disk}", world.name(host)));
         world.crash(host, true, seed);
         world.new_disk(host, disk);

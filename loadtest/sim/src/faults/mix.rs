@@ -34,6 +34,8 @@ pub(in super::super) enum Kind {
     CrashBridge,
     SlowBridge,
     RosterDisk,
+    BadSector,
+    DiskChange,
 }
 
 /// Every kind that any cluster can have, with its usual weight.

@@ -5,8 +5,9 @@
 //! - [`crash`]: hosts that crash with or without resetting their connections and restart with only synced data, disks that stop
 //!   in the middle of an operation before such a crash, failed syncs, power cuts of the whole cluster;
 //! - [`slow`]: slow machines and disks, machines that pause and resume, wall clocks that jump by up to ten years;
-//! - [`data`]: lost, disconnected, full and corrupt disks, full and lost metadata, torn metadata snapshots, and a roster file whose writes are slow
+//! - [`data`]: lost, disconnected, full and corrupt disks, bad sectors, full and lost metadata, torn metadata snapshots, and a roster file whose writes are slow
 //!   or fail;
+//! - [`disk_changes`]: an operator who adds, retires, replaces and reorders disks meanwhile;
 //! - [`routes`]: NAT mappings that vanish, and bridges that crash or are slow while they carry connections.
 //!
 //! The seed selects a run's kinds of fault and their frequencies ([`mix`]). A fault that destroys data first consults the [`ledger`], so that it
@@ -14,6 +15,7 @@
 
 pub(super) mod crash;
 mod data;
+pub(super) mod disk_changes;
 pub(super) mod draw;
 pub(super) mod ledger;
 pub(super) mod links;
@@ -72,6 +74,8 @@ fn inject_one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
         Kind::CrashBridge => routes::crash_bridge(world, random),
         Kind::SlowBridge => routes::slow_bridge(world, random),
         Kind::RosterDisk => data::roster_disk(world, random),
+        Kind::BadSector => data::bad_sector(world, ledger, random),
+        Kind::DiskChange => disk_changes::change(world, random),
     }
 }
 

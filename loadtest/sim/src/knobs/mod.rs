@@ -16,7 +16,7 @@ pub(super) use large::replacement_count;
 pub(super) use share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger, WITNESS_ZONE};
 pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, Signatures, ThinLinks};
 
-use super::faults::mix::Mix;
+use super::faults::mix::{Kind, Mix};
 use super::net::HostId;
 use super::options::{Bug, Dishonesty, Options, Redundancy, Workload};
 use hayloft_common::config::BlockRelay;
@@ -231,6 +231,7 @@ impl Knobs {
         knobs.draw_encryption(options);
         knobs.draw_feed(options);
         knobs.draw_thin_links(options);
+        knobs.draw_disk_faults(options);
         knobs.set_redundancy(options.redundancy);
         knobs.set_copies(options.copies());
         // A long run spreads its faults and layout changes out, because tombstones are collected only between them.
@@ -242,6 +243,16 @@ impl Knobs {
             knobs.draw_points(options.seed);
         }
         knobs
+    }
+
+    /// `--shares` runs keep track of each disk's contents, and destroy data only on their own terms.
+    fn draw_disk_faults(&mut self, options: &Options) {
+        let random = &mut rng(options.seed, "disk faults");
+        for (kind, weights) in [(Kind::DiskChange, [20, 60]), (Kind::BadSector, [10, 30])] {
+            if random.random_bool(0.4) && self.shares.is_none() {
+                self.mix.add(kind, pick(random, &weights));
+            }
+        }
     }
 
     /// Picks intervals so short that recovery points are taken during the faults and expire before the run ends.

@@ -104,7 +104,7 @@ pub(crate) fn stored(
     location: &Location,
 ) -> (Share, Option<Bytes>) {
     let mut share = Share::Nothing;
-    for disk in 0..world.knobs.disks {
+    for disk in 0..world.disks(host).len() {
         match read_record(&world.disk(host, disk), block, location) {
             Ok(Some(bytes)) => {
                 return (fragment::index_of(&bytes).map_or(Share::Whole, Share::Fragment), Some(bytes));

@@ -160,7 +160,7 @@ fn bit_rot(world: &World, random: &mut StdRng, host: HostId, block: &Hash) -> bo
     let Some(view) = world.metadata_view(host) else { return false };
     let Ok(Some(location)) = location(&*view, block) else { return false };
     let (path, offset) = record_path_and_offset(block, &location);
-    (0..world.knobs.disks).map(|disk| world.disk(host, disk)).any(|disk| {
+    world.disks(host).into_iter().any(|disk| {
         let Ok(Some(stored)) = read_record(&disk, block, &location) else { return false };
         let byte = offset + (HEADER + random.random_range(0..stored.len())) as u64;
         disk.flip_bit(&path, 8 * byte)

@@ -26,7 +26,7 @@ use hayloft_proto::roster::row_keys::Rejections;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::Role;
 use hayloft_proto::transport::server::{Handler, Incoming};
-use hayloft_storage::blocks::{BlockConfig, DiskConfig};
+use hayloft_storage::blocks::BlockConfig;
 use hayloft_storage::daemon::{self, Parts};
 use hayloft_storage::meta::Engine;
 use hayloft_storage::{commit, disk};
@@ -129,7 +129,7 @@ impl World {
             trust: self.load_trust(host, &env)?,
             env,
             engine,
-            disks: disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect(),
+            disks: self.disk_configs(host, disks),
             metadata_disk: Some(Arc::new(space)),
             blocks,
             commit: commit::Config { fsync, ..self.knobs.commit.clone() },
@@ -174,6 +174,9 @@ impl World {
                     this.attach(host, &started.node.control.cluster);
                     this.lies.watch(host, this.name(host), Role::Storage, &started.node.control.membership);
                     *running.lock() = Some(started);
+                    if !this.former_disks(host).is_empty() {
+                        this.apply_disks(host);
+                    }
                 }
                 Err(error) => this.start_failed(host, &error),
             }

@@ -5,10 +5,15 @@ use super::{Losses, Storage, World};
 use crate::knobs::Knobs;
 use crate::log::FAULT;
 use crate::net::HostId;
+use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::Disk as _;
+use hayloft_storage::disk_changes::{self, Request};
 use hayloft_storage::{disk, meta, recovery};
 use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The reserve and the segment size of small disks that data and metadata share.
@@ -21,6 +26,7 @@ impl Storage {
             metadata: meta::memory::MemoryDisk::new(),
             metadata_space: disk::MemoryDisk::new("metadata"),
             disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
+            retiring: BTreeSet::new(),
             disks_created: knobs.disks,
             shares_disk: false,
             space_limit: Arc::default(),
@@ -92,8 +98,76 @@ impl World {
         self.record_lost_disk(host, disk);
         let mut state = self.state.lock();
         let storage = &mut state.storage[host];
+        storage.retiring.remove(&storage.disks[disk].name());
         storage.disks[disk] = new_disk(storage.disks_created, host, &self.knobs);
         storage.disks_created += 1;
+    }
+
+    /// The present position of a disk in the node's list.
+    pub(crate) fn position_of(&self, host: HostId, name: &str) -> Option<usize> {
+        self.state.lock().storage[host].disks.iter().position(|disk| disk.name() == name)
+    }
+
+    /// Lists another disk in the node's configuration. This and the next functions take effect at its next start, or with [`World::apply_disks`].
+    pub(crate) fn add_disk(&self, host: HostId) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.disks.push(new_disk(storage.disks_created, host, &self.knobs));
+        storage.disks_created += 1;
+    }
+
+    pub(crate) fn set_retiring(&self, host: HostId, name: String, is_retiring: bool) {
+        let retiring = &mut self.state.lock().storage[host].retiring;
+        if is_retiring {
+            retiring.insert(name);
+        } else {
+            retiring.remove(&name);
+        }
+    }
+
+    pub(crate) fn shuffle_disks(&self, host: HostId, random: &mut StdRng) {
+        self.state.lock().storage[host].disks.shuffle(random);
+    }
+
+    /// Takes a disk out of the machine and its configuration.
+    pub(crate) fn pull_disk(&self, host: HostId, disk: usize) {
+        let storage = &mut self.state.lock().storage[host];
+        let pulled = storage.disks.remove(disk);
+        storage.retiring.remove(&pulled.name());
+        pulled.unplug();
+    }
+
+    pub(crate) fn retiring_disks(&self, host: HostId) -> BTreeSet<String> {
+        self.state.lock().storage[host].retiring.clone()
+    }
+
+    pub(super) fn disk_configs(&self, host: HostId, disks: &[disk::MemoryDisk]) -> Vec<DiskConfig> {
+        let retiring = self.retiring_disks(host);
+        let config = |disk: &disk::MemoryDisk| DiskConfig {
+            read_only: retiring.contains(&disk.name()),
+            ..DiskConfig::disk(Arc::new(disk.clone()))
+        };
+        disks.iter().map(config).collect()
+    }
+
+    /// The names of the disks that a node has had, and has no more.
+    pub(super) fn former_disks(&self, host: HostId) -> Vec<String> {
+        let created = self.state.lock().storage[host].disks_created;
+        (0..created)
+            .map(|number| format!("disk{number}"))
+            .filter(|name| self.position_of(host, name).is_none())
+            .collect()
+    }
+
+    /// Does what `hayloft disk` does to a running node: applies its list of disks, and gives up the former ones.
+    pub(crate) fn apply_disks(&self, host: HostId) {
+        let Some(background) = self.background(host) else { return };
+        let (this, env) = (self.clone(), background.node.env.clone());
+        env.spawn("change disks", async move {
+            let (disks, lost) = (this.disk_configs(host, &this.disks(host)), this.former_disks(host));
+            if let Err(error) = disk_changes::apply(&background, disks, Request { lost }).await {
+                this.log.event(FAULT, format!("{} cannot change its disks: {error}", this.name(host)));
+            }
+        });
     }
 
     /// Fills the metadata disk. The node can measure `free_bytes`; without them, its writes fail without warning.
@@ -149,7 +223,7 @@ impl World {
         let broken = |running: &Running| {
             running.node.rows.engine.is_poisoned()
                 || running.node.blocks.store.disks().iter().filter(|disk| disk.writable).count()
-                    < storage.disks.len()
+                    < storage.disks.len() - storage.retiring.len()
         };
         storage.restart || running.as_ref().is_some_and(broken)
     }

@@ -109,6 +109,8 @@ struct Storage {
     /// A stand-in disk that stores nothing. The node queries it for the free space of its metadata file system.
     metadata_space: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
+    /// The names of the `disks` that are configured as read-only.
+    retiring: BTreeSet<String>,
     /// Whether the metadata takes its space from the first data disk instead.
     shares_disk: bool,
     /// The host's limit, which outlasts a restart.

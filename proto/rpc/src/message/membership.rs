@@ -167,6 +167,9 @@ pub struct NodeStatus {
     pub disks: Vec<DiskStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to_fetch: Option<ToFetch>,
+    /// The paths of retired disks that are still mounted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired_disks: Vec<String>,
 }
 
 /// Blocks that a node still has to fetch.
@@ -190,6 +193,8 @@ pub struct DiskStatus {
     /// `healthy`, or what is wrong.
     pub health: String,
     pub healthy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<crate::resources::DiskDetail>,
 }
 
 /// Asks for everything that the cluster's health is computed from. Nodes before 0.3 only answer [`ReadStatus`].

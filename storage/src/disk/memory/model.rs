@@ -37,6 +37,7 @@ pub(super) struct Inode {
     pub(super) pending: Vec<Change>,
     /// The number of leading `pending` changes that a failed sync has lost. No later sync makes them durable.
     pub(super) lost_by_failed_sync: usize,
+    pub(super) bad_sectors: BTreeSet<u64>,
     /// Shared with each handle: a removed file lives as long as it is open.
     pub(super) open: Arc<()>,
 }
@@ -72,6 +73,8 @@ pub(super) struct State {
     pub(super) faults: Faults,
     pub(super) preallocates: bool,
     pub(super) operations: u64,
+    pub(super) mutations: u64,
+    pub(super) read_bytes: u64,
     pub(super) syncs: u64,
     pub(super) cached_files: u64,
     pub(super) evicted_bytes: u64,
@@ -151,6 +154,7 @@ impl State {
         if self.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
         }
+        self.mutations += 1;
         Ok(())
     }
 

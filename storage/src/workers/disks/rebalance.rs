@@ -1,9 +1,10 @@
 //! The "rebalance" worker: moves blocks between this node's disks. It runs on demand, and after a disk is added, changes capacity or
-//! becomes read-only. A read-only disk is drained so that it can be removed.
+//! becomes read-only. A read-only disk is drained first (`drain.rs`).
 //!
 //! Each block is copied durably, its index entry is updated by compare-and-set under the block's lock, and the old copy is freed. A
 //! round walks the index in hash order and resumes after a restart.
 
+use super::drain::Drain;
 use crate::blocks::{DiskId, Location};
 use crate::data_disks::{COPY_SPACES, decode_copy};
 use crate::meta::{Direction, KeyRange, Space, Step};
@@ -27,7 +28,8 @@ const PARALLEL: usize = 16;
 /// The delay after a round in which some blocks could not be moved.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 
-pub struct Rebalance;
+#[derive(Default)]
+pub struct Rebalance(Drain);
 
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.request_round(NAME).await
@@ -49,6 +51,11 @@ impl Worker<Background> for Rebalance {
         if node.rows.plane().is_err() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
+        if self.0.step(background, report).await {
+            return Ok(Next::Again);
+        }
+        // A round would take space that a retirement needs.
+        Drain::check_finished(background)?;
         let (now, disk_weights) = (node.env.wall_millis(), disk_weights(node));
         let mut round = background.block_work.round(node, NAME).await?;
         // A running round uses the current disks. If they changed since it began, another round follows.
@@ -61,10 +68,21 @@ impl Worker<Background> for Rebalance {
             round = background.block_work.begin_round(node, NAME, now, init).await?;
             report.progress(0, total);
         }
-        let page = read_page(node, round.cursor.clone()).await?;
+        let writable: Vec<DiskId> =
+            node.blocks.store.disks().iter().filter(|disk| disk.writable).map(|disk| disk.disk).collect();
+        let is_misplaced = move |node: &Node, block: &Hash, location: &Location| {
+            writable.contains(&location.disk)
+                && node.blocks.store.preferred(block).is_some_and(|to| to != location.disk)
+        };
+        let page = read_page(node, round.cursor.clone(), is_misplaced).await?;
         let mut failed = 0;
-        let mut moves = stream::iter(page.moves)
-            .map(async |(block, from, to)| relocate(background, block, &from, to).await)
+        let mut moves = stream::iter(page.copies)
+            .map(async |(block, from)| {
+                match node.blocks.store.preferred(&block).filter(|to| *to != from.disk) {
+                    Some(to) => relocate(background, block, &from, to).await,
+                    None => Ok(Moved::Outdated),
+                }
+            })
             .buffer_unordered(PARALLEL);
         while let Some(moved) = moves.next().await {
             match moved {
@@ -111,33 +129,35 @@ fn disk_weights(node: &Node) -> BTreeMap<DiskId, u64> {
     disks.iter().filter(|disk| disk.readable).map(|disk| (disk.disk, share(disk))).collect()
 }
 
-struct Page {
-    moves: Vec<(Hash, Location, DiskId)>,
-    next: Option<Vec<u8>>,
+pub(super) struct Page {
+    pub(super) copies: Vec<(Hash, Location)>,
+    pub(super) next: Option<Vec<u8>>,
     examined: u64,
 }
 
-/// Reads index entries from `from`, and selects the blocks that are not on their preferred disk.
-async fn read_page(node: &Arc<Node>, from: Vec<u8>) -> Result<Page, WorkerError> {
+/// Reads the indexed and retained copies from the key `from` on, and returns the selected ones.
+pub(super) async fn read_page(
+    node: &Arc<Node>,
+    from: Vec<u8>,
+    is_selected: impl Fn(&Node, &Hash, &Location) -> bool + Send + 'static,
+) -> Result<Page, WorkerError> {
     read_blocking(node, move |node| {
-        let mut page = Page { moves: Vec::new(), next: None, examined: 0 };
+        let mut page = Page { copies: Vec::new(), next: None, examined: 0 };
         let view = node.rows.engine.snapshot();
         // The keys of both keyspaces begin with the hash, so one cursor serves both.
         for space in COPY_SPACES {
             let range = KeyRange { from: from.clone(), to: page.next.clone() };
-            let (max_examined, max_moves) = (page.examined + PAGE, page.moves.len() + MAX_MOVES);
+            let (max_examined, max_moves) = (page.examined + PAGE, page.copies.len() + MAX_MOVES);
             view.scan(space, &range, Direction::Forward, &mut |key, value| {
-                if page.examined >= max_examined || page.moves.len() >= max_moves {
+                if page.examined >= max_examined || page.copies.len() >= max_moves {
                     page.next = Some(key.to_vec());
                     return Step::Stop;
                 }
                 page.examined += 1;
-                if let Some((block, location)) = decode_copy(space, key, value)
-                    && node.blocks.store.is_readable(&location)
-                    && let Some(to) = node.blocks.store.preferred(&block).filter(|to| *to != location.disk)
-                {
-                    page.moves.push((block, location, to));
-                }
+                page.copies.extend(
+                    decode_copy(space, key, value)
+                        .filter(|(block, location)| is_selected(node, block, location)),
+                );
                 Step::Next
             })?;
         }

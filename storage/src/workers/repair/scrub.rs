@@ -1,9 +1,9 @@
 //! The "scrub" worker: reads every block once per `scrub_interval` and verifies its checksum, to detect corruption (bit rot). A corrupt
 //! copy is discarded and fetched from another node. A block file without an index entry is removed.
 //!
-//! Disks are read sequentially, segments first, in bounded steps spread evenly over the interval. A scrub that an operator starts runs
-//! as fast as its throttle allows. Each disk's position is stored in the metadata engine, so a scrub resumes after a restart. An
-//! unresponsive disk is skipped and does not delay the others.
+//! The disks are read one after another, each sequentially and without pauses, so that they can sleep for the rest of the interval. A periodic
+//! scrub keeps to `maintenance_window` until it is overdue. Each disk's position is stored in the metadata engine, so a scrub resumes after a
+//! restart. An unresponsive disk is skipped and does not delay the others.
 //!
 //! A scrub ends by starting a block scan, which finds blocks that are in the index but not on disk.
 
@@ -166,8 +166,10 @@ impl Worker<Background> for Scrub {
         }
         report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
         let interval = background.settings.scrub_interval.as_millis() as u64;
+        let is_in_window =
+            background.settings.maintenance_window.is_none_or(|window| window.contains_local(now));
         if round.began_ms.is_none() {
-            let due = round.last.is_none_or(|(began, _)| is_next_due(began, now, interval));
+            let due = is_in_window && round.last.is_none_or(|(began, _)| is_next_due(began, now, interval));
             if !due && !round.is_due(now) {
                 report.clear_unfinished_progress();
                 return Ok(Next::After(IDLE_INTERVAL));
@@ -181,8 +183,9 @@ impl Worker<Background> for Scrub {
             round.all = bytes_on_disks(node).await?.max(round.done);
         }
         report.progress(round.done, round.all);
-        if let Some(pause) = pacing_delay(&round, now, interval) {
-            return Ok(Next::After(pause.min(IDLE_INTERVAL)));
+        if !is_in_window && !round.asked && !is_overdue(&round, now, interval) {
+            report.notes(vec!["waiting for `maintenance_window`".into()]);
+            return Ok(Next::After(IDLE_INTERVAL));
         }
         self.advance(background, &round, report).await?;
         Ok(Next::Again)
@@ -195,14 +198,9 @@ fn is_next_due(began_ms: u64, now_ms: u64, interval_ms: u64) -> bool {
     began_ms + interval_ms <= now_ms || began_ms > now_ms + interval_ms.min(DAY_MS)
 }
 
-/// Paces a periodic scrub to finish within 90 % of its interval. Returns how long to pause if the round is ahead of schedule.
-fn pacing_delay(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
-    let began = round.began_ms.filter(|began| !round.asked && *began <= now_ms)?;
-    // A tenth of the interval is left as slack.
-    let due = u128::from(interval_ms) * 9 / 10 * u128::from(round.done) / u128::from(round.all.max(1));
-    let elapsed = u128::from(now_ms - began);
-    let pause = due.checked_sub(elapsed).filter(|pause| *pause > 0)?;
-    Some(Duration::from_millis(pause.min(u128::from(DAY_MS)) as u64))
+/// Whether a round has used 90 % of its interval. It then no longer keeps to the window, which is too short for it.
+fn is_overdue(round: &Round, now_ms: u64, interval_ms: u64) -> bool {
+    round.began_ms.is_some_and(|began| now_ms.saturating_sub(began) >= interval_ms / 10 * 9)
 }
 
 async fn bytes_on_disks(node: &Arc<Node>) -> Result<u64, WorkerError> {
@@ -238,14 +236,15 @@ impl Scrub {
         let mut cursor: Cursor = codec::decode(&round.cursor).unwrap_or_default();
         let now = node.env.now();
         self.0.lock().skipped.retain(|_, until| *until > now);
-        // The disk with the fewest bytes read goes next.
         let next = {
             let state = self.0.lock();
             let disks = node.blocks.store.disks();
-            let open = disks.iter().filter(|disk| disk.readable && !state.skipped.contains_key(&disk.disk));
-            let positions =
+            let open = disks
+                .iter()
+                .filter(|disk| disk.readable && !disk.is_retiring && !state.skipped.contains_key(&disk.disk));
+            let mut positions =
                 open.map(|disk| (disk.disk, cursor.disks.get(&disk.disk).copied().unwrap_or_default()));
-            positions.filter(|(_, position)| !position.done).min_by_key(|(_, position)| position.bytes)
+            positions.find(|(_, position)| !position.done)
         };
         let Some((disk, position)) = next else {
             // `round.all` includes freed space, which is not read.
@@ -265,6 +264,9 @@ impl Scrub {
         let faults = self.handle_findings(background, disk, &found).await?;
         report.count(found.blocks, found.bytes);
         report.progress((round.done + found.bytes).min(round.all), round.all);
+        if found.position.done {
+            node.blocks.store.record_scrub(disk, node.env.wall_millis());
+        }
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
         let record_step = |round: &mut Round| {
@@ -432,22 +434,9 @@ mod tests {
     }
 
     #[test]
-    fn round_is_paced_to_finish_within_its_interval() {
-        let pause = |done, all, now| {
-            pacing_delay(&Round { began_ms: Some(1_000), done, all, ..Round::default() }, now, 1_000)
-        };
-        assert_eq!(pause(50, 100, 1_000), Some(Duration::from_millis(450)));
-        assert_eq!(pause(50, 100, 1_450), None);
-        assert_eq!(pause(100, 100, 1_000), Some(Duration::from_millis(900)));
-        assert_eq!(pause(0, 0, 1_000), None);
-        assert_eq!(pause(100, 100, 0), None, "the clock was set back");
-        assert_eq!(
-            pacing_delay(
-                &Round { asked: true, began_ms: Some(0), done: 1, all: 1, ..Round::default() },
-                0,
-                9
-            ),
-            None
-        );
+    fn a_round_is_overdue_before_its_interval_ends() {
+        let round = Round { began_ms: Some(1_000), ..Round::default() };
+        assert!(!is_overdue(&round, 1_899, 1_000) && is_overdue(&round, 1_900, 1_000));
+        assert!(!is_overdue(&round, 0, 1_000), "the clock was set back");
     }
 }

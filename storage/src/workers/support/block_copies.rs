@@ -421,6 +421,7 @@ async fn discard_locked(
     cause: &BlockError,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
+    node.blocks.store.record_corruption(location.disk, cause);
     let (commit, remove) = (&node.rows.plane()?.commit, Job::relocate(block, location.encode().into(), None));
     if node.blocks.locate(block).await?.as_ref() == Some(location) {
         tracing::warn!(%block, error = %cause, "this node's copy of a block is lost; fetching it from another node");

@@ -1,0 +1,79 @@
+//! Counts a disk's errors, and tells a bad sector from a disk that no longer reads.
+
+use super::disk_health::Event;
+use super::format::{HEADER, segment_path};
+use super::marker::MARKER;
+use super::volume::Volume;
+use crate::disk::Access;
+use hayloft_common::process::is_shortage;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io;
+
+/// Failed reads within this many bytes of a file count as one place.
+const PLACE_BYTES: u64 = 1 << 20;
+/// The most places that are remembered. Further ones are not counted.
+const MAX_PLACES: usize = 10_000;
+/// The number of segments that are tried before a disk counts as unreadable.
+const PROBED_SEGMENTS: usize = 8;
+
+/// The errors of one disk since it was opened.
+#[derive(Default)]
+pub(super) struct Faults {
+    /// Where reads have failed. Clients retry, so each place counts once.
+    pub(super) places: BTreeSet<(String, u64)>,
+    /// The number of errors that the disk's record lacks, and the last of them.
+    pub(super) unrecorded: Option<(u64, String)>,
+}
+
+impl Volume {
+    pub(super) fn count_error(&self, action: &str, error: &dyn Display) {
+        let unrecorded = &mut self.faults.lock().unrecorded;
+        let before = unrecorded.as_ref().map_or(0, |(count, _)| *count);
+        *unrecorded = Some((before + 1, format!("{action}: {error}")));
+    }
+
+    /// Counts a failed write or sync, unless its cause is not the disk.
+    pub(super) fn count_write_error(&self, error: &io::Error) {
+        use io::ErrorKind::{NotFound, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        if !is_shortage(error)
+            && !matches!(error.kind(), NotFound | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
+        {
+            self.count_error("a write failed", error);
+        }
+    }
+
+    /// Records a read that failed at `offset` of the file `path`.
+    pub(super) fn read_failed(&self, path: &str, offset: u64, error: &io::Error) {
+        if is_shortage(error) {
+            return;
+        }
+        let is_new = {
+            let places = &mut self.faults.lock().places;
+            places.len() < MAX_PLACES && places.insert((path.to_owned(), offset / PLACE_BYTES))
+        };
+        if is_new {
+            tracing::warn!(disk = self.name, path, offset, %error, "cannot read a part of a data disk");
+            self.count_error("a read failed", error);
+        }
+        let is_about_to_fail = self.monitor.lock().is_about_to_fail();
+        self.event(if is_about_to_fail && self.reads_elsewhere() {
+            Event::ReadSucceeded
+        } else {
+            Event::ReadFailed(error)
+        });
+    }
+
+    /// Whether the marker or the start of some segment can be read from the device.
+    fn reads_elsewhere(&self) -> bool {
+        let segments: Vec<u32> = self.usage.lock().segments().into_keys().collect();
+        let spread = segments.iter().step_by(segments.len().div_ceil(PROBED_SEGMENTS).max(1));
+        spread.map(|segment| segment_path(*segment)).chain([MARKER.to_owned()]).any(|path| {
+            let read = self.disk.open(&path, Access::Read).and_then(|file| {
+                file.evict(0..PLACE_BYTES);
+                file.read_range(0, HEADER)
+            });
+            read.is_ok()
+        })
+    }
+}
