@@ -40,6 +40,14 @@ pub fn memory_limit() -> u64 {
     lowest_memory_limit(&read(Path::new("/proc/self/cgroup")).unwrap_or_default(), read)
 }
 
+/// The machine's physical memory, in bytes. `u64::MAX` if it is unknown.
+pub fn machine_memory() -> u64 {
+    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let kib =
+        text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok());
+    kib.map_or(u64::MAX, |kib: u64| kib.saturating_mul(1024))
+}
+
 /// A limit also applies to the groups below it. A container may see its own group as the root.
 fn lowest_memory_limit(groups: &str, read: impl Fn(&Path) -> Option<String>) -> u64 {
     let mut lowest = u64::MAX;

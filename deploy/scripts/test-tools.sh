@@ -3,7 +3,7 @@
 
 proxies=$PWD/target/proxies
 nextest=$PWD/target/nextest
-PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin:$nextest/bin
+PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin:$proxies/traefik/bin:$nextest/bin
 
 require_build_tools() {
     local tool
@@ -40,9 +40,12 @@ python_tools() {
     .venv/bin/pip install --quiet --disable-pip-version-check -r "loadtest/acceptance/$1"
 }
 
-# nginx and Caddy, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.
+# nginx, Caddy and Traefik, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.
 unpack_proxies() {
     local tool
+    if ! command -v traefik >/dev/null && command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$proxies/traefik" --channel conda-forge traefik=3.7.1
+    fi
     command -v apt-get >/dev/null || return 0
     mkdir -p "$proxies"
     for tool in nginx caddy; do

@@ -1,20 +1,17 @@
-"""Gateway pools of a test cluster, and the manual's load balancers in front of them."""
+"""Gateway pools of a test cluster."""
 
 import contextlib
 import http.client
 import os
 import pathlib
-import re
 import secrets
 import subprocess
 import time
-from collections.abc import Iterator
 from typing import Any, Self
 
 import boto3
-import manual_pages
 from botocore.config import Config
-from conftest import BIN, ROOT, Cluster, wait_for
+from conftest import BIN, Cluster
 from console_http import fetch
 from k2v_http import K2V
 from ports import free_port
@@ -100,29 +97,3 @@ class Pool(contextlib.ExitStack):
 
     def remove(self) -> None:
         self.cluster.ctl("remove", self.name, "--yes", *self.key)
-
-
-@contextlib.contextmanager
-def load_balancer(program: str, directory: pathlib.Path, gateways: list[int]) -> Iterator[int]:
-    """Runs the documented configuration with other addresses, and yields its port."""
-    port, file = free_port(), directory / f"{program}.conf"
-    if program == "haproxy":
-        # The addresses need no resolver.
-        text = re.sub(r"resolvers system|parse-resolv-conf", "", (ROOT / "deploy/compose/haproxy.cfg").read_text())
-        command = ["/usr/sbin/haproxy", "-db", "-f", str(file)]
-    else:
-        blocks = manual_pages.blocks((ROOT / "deploy/docs/gateways.md").read_text())
-        (text,) = (block.text for block in blocks if block.language == "nginx")
-        paths = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        text = f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths}\n{text}}}"
-        command = ["nginx", "-p", str(directory), "-e", "error.log", "-c", str(file)]
-    first, *others = re.findall(r".*gateway\d:3900.*\n", text)
-    servers = [first.replace("gateway1:3900", f"127.0.0.1:{own}").replace("gateway1", f"g{own}") for own in gateways]
-    text = text.replace(first + "".join(others), "".join(servers))
-    file.write_text(re.sub(r"(bind|listen) :?3900", rf"\1 127.0.0.1:{port}", text))
-    with subprocess.Popen(command) as process:
-        try:
-            wait_for(lambda: status_of(port, "/health/ready") == 200)
-            yield port
-        finally:
-            process.kill()

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import time
 import urllib.parse
+from typing import Any
 
 import pytest
 from botocore.auth import S3SigV4Auth
@@ -70,6 +71,17 @@ def test_copies_and_deletes_depend_on_what_is_there(s3, bucket):
     assert refused(delete, IfMatch=etag) == MISSING
     assert refused(delete, IfMatch="*") == MISSING
     delete()
+
+
+def test_a_wildcard_delete_fails_its_precondition_on_a_delete_marker(s3: Any, bucket: str) -> None:
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    assert refused(s3.delete_object, Bucket=bucket, Key="k", IfMatch="*") == MISSING
+    s3.put_object(Bucket=bucket, Key="k", Body=b"data")
+    s3.delete_object(Bucket=bucket, Key="k", IfMatch="*")
+    assert refused(s3.delete_object, Bucket=bucket, Key="k", IfMatch="*") == EXISTS
+    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k", "ETag": "*"}]})
+    assert [error["Code"] for error in answer["Errors"]] == ["PreconditionFailed"]
+    assert len(s3.list_object_versions(Bucket=bucket)["DeleteMarkers"]) == 1
 
 
 def test_delete_objects_takes_an_etag_for_each(s3, bucket):

@@ -15,6 +15,7 @@ import subprocess
 from collections.abc import Callable
 
 import manual_pages
+import proxies
 import pytest
 from conftest import BIN, ROOT
 from manual import run
@@ -68,8 +69,8 @@ def test_three_households_keep_data_in_all_homes_and_cannot_read_each_other(tmp_
 def test_a_proxy_configuration_passes_signed_uploads(proxy: str, language: str, sandbox: Sandbox) -> None:
     if not shutil.which(proxy):
         pytest.skip(f"{proxy} is not installed")
-    (block,) = (block for block in manual_pages.blocks((DOCS / "tls.md").read_text()) if block.language == language)
-    page = f"```{language}\n{block.text}```\n<!-- test: cluster; certificate; start_{proxy}; upload_through_proxy -->\n"
+    recipe = proxies.with_gateways(proxies.recipes(language)[0], [3900])
+    page = f"```{language}\n{recipe}```\n<!-- test: cluster; certificate; start_{proxy}; upload_through_proxy -->\n"
     assert_succeeds(sandbox(manual_pages.script(proxy, page)))
 
 

@@ -18,8 +18,9 @@ from botocore.exceptions import BotoCoreError, ClientError
 from conftest import Cluster, wait_for
 from console_http import admin, fetch, sign_in
 from links import Links
-from pools import Pool, client_at, load_balancer, status_of
+from pools import Pool, client_at, status_of
 from ports import free_port
+from proxies import load_balancer
 
 CLIENTS = 2
 

@@ -17,6 +17,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from conftest import BIN, has_ended, wait_for
+from console_http import fetch
 from ports import free_port
 from shares import eventually
 
@@ -224,6 +225,35 @@ def test_it_stands_where_minio_stood(new_server: NewServer) -> None:
     s3.put_object(Bucket="minio", Key="health/live", Body=b"mine")
     assert s3.get_object(Bucket="minio", Key="health/live")["Body"].read() == b"mine"
     assert (server.get("/minio/health/live"), server.get("/minio/health/ready")) == ((200, b"mine"), (200, b""))
+
+
+def test_buckets_without_cors_rules_allow_the_origins_that_minio_would(new_server: NewServer) -> None:
+    server, page, other = new_server(), "https://photos.example.org", "https://other.example.org"
+    minio = {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD}
+
+    def allowed(origin: str, bucket: str = "photos") -> str | None:
+        preflight = {"access-control-request-method": "PUT", "access-control-request-headers": "content-md5"}
+        reply = fetch(f"{server.url}/{bucket}/k", method="OPTIONS", origin=origin, **preflight)
+        return reply.headers["access-control-allow-origin"]
+
+    server.start(**minio, MINIO_DEFAULT_BUCKETS="photos,own").ready()
+    s3 = server.client()
+    rule = {"AllowedOrigins": [page], "AllowedMethods": ["GET"]}
+    s3.put_bucket_cors(Bucket="own", CORSConfiguration={"CORSRules": [rule]})
+    assert (allowed(other), allowed(other, "own")) == ("*", None)
+    upload = fetch(s3.generate_presigned_url("put_object", {"Bucket": "photos", "Key": "k"}), method="PUT", origin=page)
+    assert upload.status == 200 and "ETag" in upload.headers["access-control-expose-headers"]
+    assert "access-control-allow-credentials" not in upload.headers
+    # A cache must not reuse this response for a request with an origin.
+    assert s3.get_object(Bucket="photos", Key="k")["ResponseMetadata"]["HTTPHeaders"]["vary"] == "Origin"
+    for variables, expected in [
+        (minio | {"MINIO_API_CORS_ALLOW_ORIGIN": f"http://localhost:*,{page}"}, (page, None)),
+        (minio | {"HAYLOFT_S3_API_CORS_ALLOW_ORIGINS": "[]"}, (None, None)),
+        (KEY, (None, None)),
+    ]:
+        server.stop()
+        server.start(**variables).ready()
+        assert (allowed(page), allowed(other)) == expected and "is unknown" not in server.log.read_text()
 
 
 def test_the_access_log_names_keys_and_no_secrets(new_server: NewServer, tmp_path: pathlib.Path) -> None:

@@ -82,6 +82,8 @@ RELEASE = [
     "survivor::the_command_is_refused_on_a_stopped_machine_while_the_others_run",
     "survivor::the_owner_goes_back_to_the_returned_machines",
     "survivor::two_survivors_keep_their_writes_until_the_owner_chooses",
+    "proxies::a_gateway_without_power_is_dropped_within_seconds",
+    "proxies::default_clients_finish_on_a_thin_uplink",
     "theft::a_removed_gateway_sends_no_alerts",
     "theft::an_owner_locks_out_a_thief_and_returns_to_service",
     "theft::every_recovery_rotates_the_keys_and_pauses_jobs",

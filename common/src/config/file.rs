@@ -24,7 +24,7 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
     fn holds_secret(&self) -> bool;
     fn allow_world_readable(&self) -> bool;
     fn log(&self) -> &LogConfig;
-    /// Lowers the default sizes of caches and buffers to suit a limit of `memory` bytes. `set` has the keys that the operator chose.
+    /// Fits the default sizes of caches and buffers to a limit of `memory` bytes. `set` has the keys that the operator chose.
     fn fit_memory(&mut self, memory: u64, set: &Keys);
     /// Settings that are valid, but a risk.
     fn warnings(&self) -> Vec<String> {

@@ -225,7 +225,7 @@ pub struct LimitsConfig {
     /// An idle connection is closed after this long.
     #[serde(deserialize_with = "de_duration")]
     pub idle_timeout: Duration,
-    /// Requests beyond this limit get 503 `SlowDown`.
+    /// Requests beyond this limit get 503 `SlowDown`, except from addresses that have few in progress.
     pub max_concurrent_requests: usize,
     /// Connections beyond this limit wait to be accepted.
     pub max_connections: usize,
@@ -243,6 +243,10 @@ impl Default for LimitsConfig {
         }
     }
 }
+
+const MAX_DEFAULT_BLOCK_RAM: usize = 1 << 30;
+/// What a slow transfer can hold outside `block_ram_buffer_max`, in HTTP and socket buffers.
+const MEMORY_PER_REQUEST: usize = 512 << 10;
 
 /// Caches of a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -501,9 +505,16 @@ impl File for GatewayConfig {
     }
 
     fn fit_memory(&mut self, memory: u64, set: &Keys) {
+        let memory = usize::try_from(memory.min(crate::process::machine_memory())).unwrap_or(usize::MAX);
         if !set.contains_key("block_ram_buffer_max") {
-            self.block_ram_buffer_max =
-                ((memory / 8).min(default_block_ram() as u64) as usize).max(8 * self.block_size);
+            let of_large_machine =
+                if memory == usize::MAX { 0 } else { (memory / 64).min(MAX_DEFAULT_BLOCK_RAM) };
+            let bytes = (memory / 8).min(default_block_ram()).max(of_large_machine);
+            self.block_ram_buffer_max = bytes.max(8 * self.block_size);
+        }
+        if !set.contains_key("limits.max_concurrent_requests") {
+            let limit = &mut self.limits.max_concurrent_requests;
+            *limit = (memory / MEMORY_PER_REQUEST).clamp(1, *limit);
         }
     }
 

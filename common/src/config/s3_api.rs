@@ -36,6 +36,8 @@ pub struct S3ApiConfig {
     pub acme_state_dir: PathBuf,
     /// The external URL behind a reverse proxy, such as `https://example.org/s3`. Requests signed for it are accepted, and generated links use it.
     pub public_url: Option<String>,
+    /// The web origins that may use buckets without CORS rules. Each may contain one `*`.
+    pub cors_allow_origins: Vec<String>,
     /// Accept signature version 2 in presigned URLs and headers. On by default, because boto3 presigns with it for `us-east-1`.
     pub signature_version_2: bool,
     /// Declares that all disks of all storage nodes are encrypted, so that requests for SSE-S3 (`AES256`) are accepted.
@@ -70,6 +72,7 @@ impl Default for S3ApiConfig {
             acme_ca_file: None,
             acme_state_dir: DEFAULT_ACME_STATE_DIR.into(),
             public_url: None,
+            cors_allow_origins: Vec::new(),
             signature_version_2: true,
             disks_are_encrypted: false,
             unknown: UnknownNames::default(),

@@ -25,7 +25,7 @@ const SECRETS: [&str; 12] = [
     "MINIO_SECRET_KEY",
 ];
 /// The other variables that are not named after a configuration key.
-const OTHERS: [&str; 17] = [
+const OTHERS: [&str; 18] = [
     "HAYLOFT_ADMIN_URL",
     "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS",
     "HAYLOFT_BUCKETS",
@@ -41,6 +41,7 @@ const OTHERS: [&str; 17] = [
     "HAYLOFT_PUBLIC_ADDRESS",
     "HAYLOFT_STORAGE_CONFIG",
     "MINIO_ADDRESS",
+    "MINIO_API_CORS_ALLOW_ORIGIN",
     "MINIO_CONSOLE_ADDRESS",
     "MINIO_DEFAULT_BUCKETS",
 ];

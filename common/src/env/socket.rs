@@ -17,7 +17,7 @@ const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_mins(2))
     .with_interval(Duration::from_mins(1))
     .with_retries(8);
-/// The limit on unsent bytes in the kernel for a bulk connection. The rest queues in the process, where it can be reordered or cancelled.
+/// The limit on unsent bytes in the kernel. The rest queues in the process, where it can be reordered or cancelled.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
 /// The socket option (Linux 5.14 and later) that controls whether the kernel tunes the buffer sizes automatically.
 const SO_BUF_LOCK: libc::c_int = 72;
@@ -34,6 +34,11 @@ impl Socket {
         self.set("BBR congestion control", |socket| {
             socket.set_tcp_congestion(b"bbr").inspect_err(|error| warn_without_bbr(socket, error))
         });
+        self.limit_unsent_bytes();
+    }
+
+    /// Keeps a slow reader from holding megabytes of kernel memory. The writer is also woken after less progress.
+    pub fn limit_unsent_bytes(&self) {
         self.set("the limit of unsent bytes", |socket| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));
     }
 

@@ -1,4 +1,4 @@
-//! CORS: matches cross-origin requests against a bucket's rules and sets the response headers.
+//! CORS: matches cross-origin requests against a bucket's rules, or else the default ones, and sets the response headers.
 
 use hayloft_common::schema::setting::{Cors, CorsRule};
 use hayloft_gateway_data::{DomainError, DomainResult, Gateway};
@@ -15,6 +15,38 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 /// The `Vary` header of CORS responses.
 const VARY_VALUE: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
+
+/// The response headers that the default rule exposes. Browsers ignore `*` on requests with credentials.
+const DEFAULT_EXPOSED: [&str; 7] = [
+    "ETag",
+    "Accept-Ranges",
+    "Content-Range",
+    "Content-Disposition",
+    "x-amz-request-id",
+    "x-amz-version-id",
+    "*",
+];
+
+/// The rules for buckets that have none of their own.
+pub(crate) type DefaultRules = Option<Cors>;
+
+/// Allows `origins` every method and header.
+pub(crate) fn default_rules(origins: &[String]) -> DefaultRules {
+    let rule = CorsRule {
+        origins: origins.to_vec(),
+        methods: ["GET", "PUT", "POST", "DELETE", "HEAD"].map(str::to_owned).into(),
+        headers: vec!["*".to_owned()],
+        exposed: DEFAULT_EXPOSED.map(str::to_owned).into(),
+        ..CorsRule::default()
+    };
+    (!origins.is_empty()).then(|| Cors { rules: vec![rule] })
+}
+
+/// Marks a response as dependent on `Origin`. One to a request without that header needs the mark too, or a cache would reuse it for a
+/// cross-origin request, which the browser then blocks.
+pub(crate) fn vary_by_origin(out: &mut HeaderMap) {
+    out.entry(VARY).or_insert(const { HeaderValue::from_static("Origin") });
+}
 
 /// Why a preflight is refused.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -37,6 +69,7 @@ pub enum CorsError {
 pub(crate) async fn preflight(
     gateway: &Gateway,
     bucket: Option<&str>,
+    default: Option<&Cors>,
     headers: &HeaderMap,
 ) -> Result<Response<ResponseBody>, CorsError> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
@@ -45,7 +78,7 @@ pub(crate) async fn preflight(
     let header_names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
     let header_names: Vec<&str> =
         header_names.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
-    let cors = rules(gateway, bucket.ok_or(CorsError::NotEnabled)?).await?.ok_or(CorsError::NotEnabled)?;
+    let cors = rules(gateway, bucket, default).await?.ok_or(CorsError::NotEnabled)?;
     let rule = cors.rule_for(origin, method, &header_names).ok_or(CorsError::NotAllowed)?;
     let mut response = Response::new(ResponseBody::Empty);
     let out = response.headers_mut();
@@ -75,10 +108,16 @@ impl CorsRequest {
         (request.method != Method::OPTIONS).then_some(Self { origin, method })
     }
 
-    /// Adds CORS headers to a response, even an error, if a bucket rule matches.
-    pub(crate) async fn add_headers(&self, gateway: &Gateway, bucket: &str, out: &mut HeaderMap) {
+    /// Adds CORS headers to a response, even an error, if a rule matches.
+    pub(crate) async fn add_headers(
+        &self,
+        gateway: &Gateway,
+        bucket: Option<&str>,
+        default: Option<&Cors>,
+        out: &mut HeaderMap,
+    ) {
         // Without rules no headers are set, so the browser hides the response.
-        if let Ok(Some(cors)) = rules(gateway, bucket).await {
+        if let Ok(Some(cors)) = rules(gateway, bucket, default).await {
             out.insert(VARY, VARY_VALUE);
             if let Some(rule) = cors.rule_for(&self.origin, &self.method, &[]) {
                 apply_rule(rule, &self.origin, out);
@@ -87,12 +126,18 @@ impl CorsRequest {
     }
 }
 
-async fn rules(gateway: &Gateway, bucket: &str) -> DomainResult<Option<Cors>> {
-    match gateway.control.bucket_access(None, bucket, false).await {
-        Ok(access) => gateway.control.settings(access.bucket.id()).await?.get(),
-        Err(DomainError::NoSuchBucket { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
+async fn rules(
+    gateway: &Gateway,
+    bucket: Option<&str>,
+    default: Option<&Cors>,
+) -> DomainResult<Option<Cors>> {
+    let Some(bucket) = bucket else { return Ok(default.cloned()) };
+    let own = match gateway.control.bucket_access(None, bucket, false).await {
+        Ok(access) => gateway.control.settings(access.bucket.id()).await?.get()?,
+        Err(DomainError::NoSuchBucket { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    Ok(own.or_else(|| default.cloned()))
 }
 
 fn apply_rule(rule: &CorsRule, origin: &str, out: &mut HeaderMap) {

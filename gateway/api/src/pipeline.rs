@@ -116,11 +116,18 @@ pub struct Pipeline<A> {
     gateway: Arc<Gateway>,
     env: Env,
     auth: AuthConfig,
+    default_cors: cors::DefaultRules,
 }
 
 impl<A: Api> Pipeline<A> {
     pub(crate) fn of(api: A, gateway: Arc<Gateway>, env: Env, auth: AuthConfig) -> Self {
-        Self { api, gateway, env, auth }
+        Self { api, gateway, env, auth, default_cors: None }
+    }
+
+    /// Allows cross-origin requests from `origins` wherever no bucket has CORS rules of its own.
+    #[must_use]
+    pub fn with_default_origins(self, origins: &[String]) -> Self {
+        Self { default_cors: cors::default_rules(origins), ..self }
     }
 
     /// The name of the bucket that a request addresses.
@@ -149,7 +156,13 @@ impl<A: Api> Pipeline<A> {
         if parts.method == Method::OPTIONS {
             *endpoint = "Preflight";
             let bucket = self.api.bucket(&host, parts.uri.path());
-            let result = Box::pin(cors::preflight(&self.gateway, bucket.as_deref(), &parts.headers)).await;
+            let result = Box::pin(cors::preflight(
+                &self.gateway,
+                bucket.as_deref(),
+                self.default_cors.as_ref(),
+                &parts.headers,
+            ))
+            .await;
             return Ok(result.map_err(PipelineError::from)?);
         }
         let preauthenticated = parts.extensions.get::<Preauthenticated>().cloned();
@@ -229,9 +242,12 @@ impl<A: Api> Handler for Pipeline<A> {
                 self.error_response(failure, &path, &id, &method)
             });
             response.extensions_mut().insert(Endpoint(endpoint));
-            if let Some((cors_request, Some(bucket))) = cors_request {
-                Box::pin(cors_request.add_headers(&self.gateway, &bucket, response.headers_mut())).await;
+            if let Some((cors_request, bucket)) = cors_request {
+                let (bucket, default) = (bucket.as_deref(), self.default_cors.as_ref());
+                Box::pin(cors_request.add_headers(&self.gateway, bucket, default, response.headers_mut()))
+                    .await;
             }
+            cors::vary_by_origin(response.headers_mut());
             response
         })
     }

@@ -59,7 +59,7 @@ impl Web {
         let bucket = self.bucket(&host);
         access_log::annotate(|request| request.host = Some(host.clone()));
         if parts.method == Method::OPTIONS {
-            let result = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
+            let result = cors::preflight(&self.gateway, Some(&bucket), None, &parts.headers).await;
             return result
                 .unwrap_or_else(|error| default_error_page(&PipelineError::from(error).into(), info));
         }
@@ -256,8 +256,9 @@ impl Handler for Web {
             response.extensions_mut().insert(Endpoint("Website"));
             if let Some(cors_request) = cors::CorsRequest::of(&parts) {
                 let bucket = self.bucket(&pipeline::host_of(&parts));
-                cors_request.add_headers(&self.gateway, &bucket, response.headers_mut()).await;
+                cors_request.add_headers(&self.gateway, Some(&bucket), None, response.headers_mut()).await;
             }
+            cors::vary_by_origin(response.headers_mut());
             response
         })
     }

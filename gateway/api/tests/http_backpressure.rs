@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-const HELD_FOR: Duration = Duration::from_secs(100);
+const HELD_FOR: Duration = Duration::from_secs(250);
 
 /// A network whose listener accepts one connection.
 struct OneConnection(Mutex<Option<DuplexStream>>);
@@ -78,11 +78,13 @@ async fn upload(headers: &str) -> (String, Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_expects_continue_keeps_getting_bytes_of_one_further_interim_response() {
+async fn a_client_that_expects_continue_keeps_getting_bytes_of_five_interim_responses() {
     let (received, longest) = upload("expect: 100-continue\r\n").await;
+    let interim = |dots: &str| format!("HTTP/1.1 100 Continue\r\nx-hayloft-wait: {dots}\r\n\r\n");
     let start =
-        "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 100 Continue\r\nx-hayloft-wait: .....\r\n\r\nHTTP/1.1 200 OK";
-    assert!(received.starts_with(start), "{received:?}");
+        ["HTTP/1.1 100 Continue\r\n\r\n", &interim(".").repeat(3), &interim("......"), "HTTP/1.1 200 OK"]
+            .concat();
+    assert!(received.starts_with(&start), "{received:?}");
     assert!(longest < Duration::from_secs(20), "{longest:?}");
 }
 

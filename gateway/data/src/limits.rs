@@ -30,9 +30,15 @@ pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A request queued for buffer memory fails with `SlowDown` if the queue makes no progress for this long.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
-/// While other requests wait for buffer memory, an upload that holds buffers has this long to send [`MIN_PROGRESS_BYTES`].
-pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Memory for buffered XML bodies and their parsed form, for signed and for anonymous requests.
+/// A client is slow if the gateway waits this long for it within one block's worth of bytes. No other client-chosen time applies to memory
+/// outside the slow clients' share.
+pub const SLOW_CLIENT_WAIT: Duration = Duration::from_millis(100);
+/// The bytes that a transfer may buffer without a claim. The limit on concurrent requests bounds their total.
+pub const UNCLAIMED_BYTES: usize = 64 << 10;
+/// How often a part that waits for lower-numbered parts checks the link, and for how long it waits before each block at most.
+pub const PART_ORDER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub const PART_ORDER_TIMEOUT: Duration = Duration::from_mins(3);
+/// Memory for buffered XML bodies and their parsed form, and for K2V bodies that arrive slowly, for signed and for anonymous requests.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
 pub const ANONYMOUS_DOCUMENT_MEMORY: usize = 24 << 20;
 /// Concurrent read repairs. Further ones are left to anti-entropy.

@@ -13,6 +13,7 @@ mod domain_multipart;
 mod domain_objects;
 mod domain_references;
 mod domain_shards;
+mod domain_slow_clients;
 mod domain_tombstones;
 mod domain_version_races;
 mod domain_versions;

@@ -16,6 +16,7 @@ pub mod io;
 pub mod observe;
 pub mod proxies;
 pub mod range;
+mod request_limit;
 pub mod response;
 pub mod server;
 mod stall;

@@ -18,6 +18,13 @@ pub(super) fn is_trusted_proxy(proxies: &[Network], peer: &str) -> bool {
         && peer.parse::<SocketAddr>().is_ok_and(|peer| proxies.iter().any(|proxy| proxy.has(peer.ip())))
 }
 
+/// Whether a request says that it has passed a proxy. Any client can claim that, so it must not grant anything.
+pub fn is_proxied(headers: &HeaderMap) -> bool {
+    ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "forwarded", "via"]
+        .into_iter()
+        .any(|name| headers.contains_key(name))
+}
+
 /// The entries of a header that is a list, last first; `None` for one that is not text.
 ///
 /// The header is split before it is decoded, so that invalid bytes from a client cannot hide the entries that a proxy appended.

@@ -11,6 +11,7 @@ use super::date;
 use super::io::{Active, ConnectionIo, Limits};
 use super::observe::{Endpoint, Finished, Observer};
 use super::proxies;
+use super::request_limit::{RequestLimiter, RequestPermit};
 use super::response::set_header;
 use super::tls::{ACME_ALPN, Tls};
 use bytes::Bytes;
@@ -35,7 +36,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::field::Empty;
@@ -57,7 +57,7 @@ pub struct ServerConfig {
     pub max_per_address: usize,
     /// Trusted reverse proxies.
     pub proxies: Vec<Network>,
-    /// Concurrent requests; more are refused with `SlowDown`.
+    /// Concurrent requests; more are refused with `SlowDown`, except from addresses that have few.
     pub max_requests: usize,
     /// The size limit of request headers.
     pub max_header_bytes: usize,
@@ -110,7 +110,7 @@ pub struct RequestInfo {
 
 /// A request's permit under the concurrency limit.
 #[derive(Debug, Clone, Default)]
-pub struct Slot(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub struct Slot(Arc<Mutex<Option<RequestPermit>>>);
 
 impl Slot {
     /// Releases the permit early, before a long wait that is covered by a separate concurrency limit.
@@ -164,7 +164,7 @@ struct Shared {
     config: ServerConfig,
     handler: Arc<dyn Handler>,
     observer: Arc<dyn Observer>,
-    requests: Arc<Semaphore>,
+    requests: Arc<RequestLimiter>,
 }
 
 impl Server {
@@ -178,7 +178,7 @@ impl Server {
         observer: Arc<dyn Observer>,
     ) -> io::Result<Self> {
         let listener = env.net.listen(addr).await?;
-        let requests = Arc::new(Semaphore::new(config.max_requests));
+        let requests = RequestLimiter::new(config.max_requests);
         Ok(Self { shared: Arc::new(Shared { env, config, handler, observer, requests }), listener, tls })
     }
 
@@ -279,6 +279,7 @@ async fn serve_connection(
 ) {
     let config = &shared.config;
     let is_tls = tls.is_some();
+    socket.limit_unsent_bytes();
     let mut tls_version = None;
     let stream = match tls {
         None => stream,
@@ -426,9 +427,13 @@ async fn serve_request(
     let is_http_1 = parts.version <= http::Version::HTTP_11;
     let (body, progress) = body::incoming(body, config.stall_timeout);
     report.read = progress.clone();
+    if !is_http_1 && !progress.has_ended() && !parts.headers.contains_key(header::CONTENT_LENGTH) {
+        // Handlers rely on the rule of HTTP/1 that a request with a body has one of the two headers.
+        parts.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
     let mut response = if head_bytes(&parts) > config.max_header_bytes {
         shared.handler.refuse(&parts, &info, Refusal::HeadersTooLarge)
-    } else if let Ok(permit) = Arc::clone(&shared.requests).try_acquire_owned() {
+    } else if let Some(permit) = shared.requests.try_acquire(&info.peer) {
         *info.slot.0.lock() = Some(permit);
         let request = Request::from_parts(parts, body);
         let has_body = is_http_1 && !progress.has_ended();

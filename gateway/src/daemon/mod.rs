@@ -201,7 +201,10 @@ pub async fn run(
     let setup =
         s3_config(config, IgnoredMetrics::new(&metrics)?, Polls::new(core.env.clone(), ports.stop.clone()));
     let auth = setup.auth.clone();
-    let s3 = core.offline.port(|gateway| S3Api::new(gateway, core.env.clone(), setup.clone()));
+    let s3 = core.offline.port(|gateway| {
+        S3Api::new(gateway, core.env.clone(), setup.clone())
+            .with_default_origins(&config.s3_api.cors_allow_origins)
+    });
     let s3 = WithSts::new(s3, core.gateway.clone(), core.env.clone(), &auth);
     let monitor =
         Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));

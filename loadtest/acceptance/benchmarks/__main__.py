@@ -14,6 +14,7 @@ from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
 from .restore import recently_deleted, restore, restore_prefix
 from .retire import retire
+from .slow_clients import reverse_proxies, slow_clients
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 MEASUREMENTS = {
@@ -22,6 +23,8 @@ MEASUREMENTS = {
         home_links,
         distance,
         thin_uplink,
+        slow_clients,
+        reverse_proxies,
         photos,
         retire,
         memory,

@@ -3,6 +3,7 @@
 use super::faults::mix::Kind;
 use super::knobs::{Knobs, Signatures, rng};
 use super::options::{Options, Redundancy, Workload, name_of};
+use super::slow_clients;
 use rand::RngExt as _;
 use std::collections::BTreeSet;
 
@@ -78,6 +79,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("lying bridge", knobs.members.liars.len() > 1),
         ("nat", !knobs.nat.hosts.is_empty()),
         ("thin links", knobs.thin.is_some()),
+        ("slow clients", slow_clients::are_drawn(options, knobs.thin.is_some())),
         ("feed", knobs.feed.is_some()),
         ("webhook", knobs.feed.is_some_and(|feed| feed.has_webhook)),
         ("replication", knobs.feed.is_some_and(|feed| feed.has_replication)),

@@ -9,7 +9,7 @@
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! Module layers, lowest first: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness
-//! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v` ← `workload transfers contend keep settle health encryption
+//! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v` ← `workload transfers slow_clients contend keep settle health encryption
 //! feed` ← `shares` ← `accidents points space` ← `run` ← `meta scale` ← `command`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
@@ -75,6 +75,7 @@ mod settle;
 mod shares;
 #[cfg(test)]
 mod single_block;
+mod slow_clients;
 #[cfg(test)]
 mod snapshots;
 mod space;

@@ -17,7 +17,7 @@ use super::report::Report;
 use super::world::{HostStatus, RunningGateway, World};
 use super::{
     abandon, accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
-    probe, row_monitor, settle, shares, space, transfers, trials, workload,
+    probe, row_monitor, settle, shares, slow_clients, space, transfers, trials, workload,
 };
 use futures::future::OptionFuture;
 use hayloft_common::crypt;
@@ -219,6 +219,7 @@ async fn rounds(
     world.tester.spawn("network digest", log_digests(world.clone()));
     let mut restorer = points::Restorer::new(ctx, options.has_points()).await;
     OptionFuture::from(restorer.as_mut().map(|restorer| Box::pin(restorer.prepare()))).await;
+    let has_slow_clients = slow_clients::are_drawn(options, world.knobs.thin.is_some());
     members::start(ctx);
     for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
@@ -256,6 +257,7 @@ async fn rounds(
             hayloft_loadtest_core::tasks::run_concurrently(&world.tester, "version client", version_clients),
             hayloft_loadtest_core::tasks::run_concurrently(&world.tester, "K2V client", k2v_clients),
             transfers::run(ctx),
+            OptionFuture::from(has_slow_clients.then(|| Box::pin(slow_clients::read_until(ctx, until)))),
             OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
             OptionFuture::from(api.as_mut().map(|api| Box::pin(api.run(until)))),
             OptionFuture::from(restorer.as_mut().map(|restorer| Box::pin(restorer.run(until)))),
@@ -280,6 +282,7 @@ async fn rounds(
         encryption::before_reads(ctx, round == world.knobs.rounds).await;
         let quiescent_since = world.log.now();
         check_quiescent(ctx).await;
+        OptionFuture::from(has_slow_clients.then(|| Box::pin(slow_clients::check(ctx)))).await;
         if let Some(feed) = &feed {
             feed.check(quiescent_since).await;
         }

@@ -280,6 +280,11 @@ impl Server<'_> {
             if !loaded.is_set("shutdown_grace") {
                 command.env("HAYLOFT_SHUTDOWN_GRACE", SHUTDOWN_GRACE);
             }
+            if let Some(origins) = options::minio_cors_origins()
+                && !loaded.is_set("s3_api.cors_allow_origins")
+            {
+                command.env("HAYLOFT_S3_API_CORS_ALLOW_ORIGINS", origins);
+            }
             fleet.allow_draining(loaded.config.shutdown_delay + loaded.config.shutdown_grace);
             let addresses = [
                 ("HAYLOFT_S3_API_API_BIND_ADDR", self.options.s3_address()?),

@@ -125,13 +125,22 @@ fn or_variable<T: Clone>(
         .or(from_variable.transpose().map_err(|error| anyhow!("{name} is not valid: {error}"))?))
 }
 
+/// Whether the server stands in for MinIO, and so takes MinIO's defaults.
+fn is_for_minio() -> bool {
+    ["MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY"]
+        .into_iter()
+        .any(|name| variable(name).is_some())
+}
+
+/// The origins that MinIO would allow in this environment, separated by commas.
+pub(super) fn minio_cors_origins() -> Option<String> {
+    variable("MINIO_API_CORS_ALLOW_ORIGIN").or_else(|| is_for_minio().then(|| "*".to_owned()))
+}
+
 impl Options {
     /// The S3 listen address from the options or MinIO's variables. Returns `None` if the address in the configuration applies.
     pub(super) fn s3_address(&self) -> anyhow::Result<Option<SocketAddr>> {
-        let is_for_minio = ["MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY"]
-            .into_iter()
-            .any(|name| variable(name).is_some());
-        let minio_default = (is_for_minio && variable("HAYLOFT_S3_API_API_BIND_ADDR").is_none())
+        let minio_default = (is_for_minio() && variable("HAYLOFT_S3_API_API_BIND_ADDR").is_none())
             .then(|| (setup::all_interfaces(), MINIO_PORT).into());
         Ok(or_variable(self.address.as_ref(), "MINIO_ADDRESS", parse_listener)?.or(minio_default))
     }

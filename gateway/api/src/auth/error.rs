@@ -1,5 +1,7 @@
 //! Why a request was not authenticated. Each API maps these to its own codes.
 
+use super::proxy::{ProxyChange, advice_for_missing};
+
 pub use hayloft_proto::http::sigv4::Signed;
 
 /// Why authentication failed.
@@ -38,8 +40,10 @@ pub enum AuthError {
     NotYetValid { starts_secs: u64, server_secs: u64 },
     #[error("There were headers present in the request which were not signed: {0}")]
     HeadersNotSigned(String),
-    #[error("The header {0} is signed but not in the request; a proxy may have removed it.")]
+    #[error("The header {0} is signed but not in the request; a proxy may have removed it.{advice}", advice = advice_for_missing(.0))]
     SignedHeaderMissing(String),
+    #[error(transparent)]
+    ChangedByProxy(ProxyChange),
     #[error("The security token included in the request is invalid.")]
     SecurityToken,
     #[error("The provided token has expired.")]
@@ -65,6 +69,8 @@ pub struct SignatureMismatch {
     pub access_key: String,
     pub provided: String,
     pub signed: Signed,
+    /// The request has passed a reverse proxy, which may have changed it.
+    pub is_proxied: bool,
 }
 
 /// Whether `text` contains the name of an SSE-C key header or form field. Error messages must never include that key.

@@ -11,6 +11,7 @@ pub mod error;
 pub mod form;
 pub mod payload;
 pub mod presigned;
+pub mod proxy;
 mod public_url;
 pub mod session;
 pub mod sigv2;

@@ -8,6 +8,7 @@ use super::error::Signed;
 use super::error::{AuthError, SignatureMismatch};
 use super::payload::Payload;
 use super::presigned::{self, Presigned};
+use super::proxy::{self, ProxyChange};
 use super::public_url::PublicUrl;
 use super::session::{SessionScope, UnverifiedToken};
 use super::sigv2;
@@ -16,7 +17,7 @@ use async_trait::async_trait;
 use hayloft_common::boxed;
 use hayloft_common::schema::{KeyId, KeyRow};
 use hayloft_gateway_data::{DomainError, Gateway};
-use hayloft_gateway_http::{date, vhost};
+use hayloft_gateway_http::{date, proxies, vhost};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, DATE};
 use std::borrow::Cow;
@@ -449,7 +450,41 @@ fn check_headers_signed(headers: &HeaderMap, fields: &SignatureFields) -> Result
     Err(AuthError::HeadersNotSigned(unsigned.join(", ")))
 }
 
+/// Checks the signature of the request as it arrived, and then as it may have been before it passed a proxy.
 fn check_signature(
+    config: &AuthConfig,
+    request: RequestHead<'_>,
+    fields: &SignatureFields,
+    key: &SigningKey,
+) -> Result<(), AuthError> {
+    let check = |request: RequestHead<'_>| check_canonical_forms(config, request, fields, key);
+    let Err(mut error) = check(request) else { return Ok(()) };
+    let originals = proxy::original_headers(request.headers, &fields.signed_headers);
+    for headers in &originals {
+        match check(Signable { headers, ..request }) {
+            Ok(()) => return Ok(()),
+            // A header that can be restored is not the cause.
+            Err(other) if matches!(error, AuthError::SignedHeaderMissing(_)) => error = other,
+            Err(_) => {}
+        }
+    }
+    let is_signed = |changed: RequestHead<'_>| {
+        let mut versions = originals.iter().chain([request.headers]);
+        versions.any(|headers| check(Signable { headers, ..changed }).is_ok())
+    };
+    let forwarded_host = single_header(request.headers, "x-forwarded-host");
+    let change = if request.method == "GET" && is_signed(Signable { method: "HEAD", ..request }) {
+        ProxyChange::HeadToGet
+    } else if forwarded_host.is_some_and(|host| is_signed(Signable { host, ..request })) {
+        ProxyChange::Host
+    } else {
+        return Err(error);
+    };
+    change.log();
+    Err(AuthError::ChangedByProxy(change))
+}
+
+fn check_canonical_forms(
     config: &AuthConfig,
     request: RequestHead<'_>,
     fields: &SignatureFields,
@@ -499,6 +534,7 @@ fn check_signature(
         access_key: fields.credential.access_key.clone(),
         provided: fields.signature.clone(),
         signed,
+        is_proxied: proxies::is_proxied(request.headers),
     })))
 }
 

@@ -1,6 +1,7 @@
 //! S3 errors: their codes, statuses and XML, and the mapping from `data` and authentication errors.
 
 use super::xml::XmlWriter;
+use crate::auth::proxy::MISMATCH_ADVICE;
 use crate::auth::{AuthError, names_customer_key};
 use crate::cors::CorsError;
 use crate::pipeline::{ErrorContext, PipelineError};
@@ -444,7 +445,7 @@ impl From<AuthError> for S3Error {
             A::NotYetValid { starts_secs, server_secs } => Self::new(Code::AccessDenied, text)
                 .with("StartsAt", iso(starts_secs))
                 .with("ServerTime", iso(server_secs)),
-            A::SignedHeaderMissing(_) => Self::new(Code::SignatureDoesNotMatch, text),
+            A::SignedHeaderMissing(_) | A::ChangedByProxy(_) => Self::new(Code::SignatureDoesNotMatch, text),
             A::SecurityToken => Self::new(Code::InvalidToken, text),
             A::SessionExpired => Self::new(Code::ExpiredToken, text),
             A::BadSignatureWithoutDetails { access_key } => {
@@ -458,6 +459,7 @@ impl From<AuthError> for S3Error {
                 } else {
                     &canonical
                 };
+                let text = if mismatch.is_proxied { format!("{text} {MISMATCH_ADVICE}") } else { text };
                 Self::new(Code::SignatureDoesNotMatch, text)
                     .with("AWSAccessKeyId", mismatch.access_key)
                     .with("StringToSign", mismatch.signed.string_to_sign)

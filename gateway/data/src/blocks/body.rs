@@ -62,7 +62,7 @@ pub struct ChecksumRequest {
 /// The checks that a body must pass before anything becomes visible.
 #[derive(Clone, Debug, Default)]
 pub struct BodyChecks {
-    /// The declared payload length, without chunk encoding. If known, only that much memory is claimed.
+    /// The declared payload length, without chunk encoding. If known, no more than that is claimed.
     pub length: Option<u64>,
     /// `Content-MD5`.
     pub md5: Option<[u8; 16]>,
@@ -71,4 +71,6 @@ pub struct BodyChecks {
     pub customer_key: Option<CustomerKey>,
     /// The gateway itself supplies the body, which may exceed the limit of one PUT.
     pub is_internal: bool,
+    /// The client times out if the gateway holds the body back, because no interim response can reach it. Parts are then stored in order.
+    pub lacks_keep_alive: bool,
 }

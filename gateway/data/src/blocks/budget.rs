@@ -2,15 +2,18 @@
 //! them.
 //!
 //! A claim is attached to the `Bytes` that it covers ([`hold`]), so background sends, digests and HTTP buffers all count.
-//! Uploads and downloads have separate budgets and cannot starve each other. A stalled client loses its memory when other
-//! requests are waiting for it ([`Budget::contended`]).
+//! Uploads and downloads have separate budgets and cannot starve each other.
+//!
+//! Memory that is held while the gateway waits for a slow client also needs a claim on the budget's *slow share*, which is half of it. Such
+//! a claim never waits: a transfer that gets none makes do with `UNCLAIMED_BYTES`. The other half therefore turns over at the gateway's
+//! own speed, and no claim is larger than that half, so a slow client can neither block a request nor cause a deadlock.
 
 use crate::error::{DomainError, DomainResult};
 use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes per semaphore permit.
 const PAGE: usize = 4096;
@@ -21,20 +24,23 @@ pub(crate) struct Memory {
     /// For uploads known to be small enough to store inline in a metadata row.
     pub(crate) small: Budget,
     pub(crate) downloads: Budget,
+    /// For large K2V responses. A slow reader holds all of one, so they must not share a budget with downloads.
+    pub(crate) item_responses: Budget,
     /// For XML bodies. Anonymous callers have a separate budget, so that they cannot starve signed requests.
     pub(crate) documents: Budget,
     pub(crate) anonymous_documents: Budget,
 }
 
 impl Memory {
-    /// Half of `bytes` for uploads, half for downloads.
+    /// Half of `bytes` for uploads, half for downloads. The other budgets come on top.
     pub(crate) fn new(bytes: usize) -> Self {
         let half = bytes / 2;
         let documents_full = "request bodies: no buffer memory is free";
         Self {
-            uploads: Budget::new(half - half / 4, "uploads: no buffer memory is free"),
+            uploads: Budget::with_slow_share(half - half / 4, "uploads: no buffer memory is free"),
             small: Budget::new(half / 4, "small uploads: no buffer memory is free"),
-            downloads: Budget::new(half, "downloads: no buffer memory is free"),
+            downloads: Budget::with_slow_share(half, "downloads: no buffer memory is free"),
+            item_responses: Budget::new(half, "K2V responses: no buffer memory is free"),
             documents: Budget::new(DOCUMENT_MEMORY, documents_full),
             anonymous_documents: Budget::new(ANONYMOUS_DOCUMENT_MEMORY, documents_full),
         }
@@ -45,20 +51,30 @@ impl Memory {
 pub(crate) struct Budget {
     pages: Arc<Semaphore>,
     total: usize,
-    /// The number of waiters.
-    waiting: AtomicUsize,
-    waiter_added: Notify,
+    slow_pages: Arc<Semaphore>,
+    slow_total: usize,
+    slow_transfers: Arc<AtomicUsize>,
     /// Counts the waits that succeeded.
     served: AtomicUsize,
     overload_message: &'static str,
 }
 
-/// Counts as one waiter for memory until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize);
+/// Counts a transfer among those that divide the slow share, until it is dropped.
+pub(crate) struct SlowTransfer {
+    count: Arc<AtomicUsize>,
+    share_bytes: usize,
+}
 
-impl Drop for Waiting<'_> {
+impl SlowTransfer {
+    /// The bytes that this transfer may hold.
+    pub(crate) fn allowance(&self) -> usize {
+        self.share_bytes / self.count.load(Ordering::Relaxed).max(1)
+    }
+}
+
+impl Drop for SlowTransfer {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
+        self.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -71,16 +87,23 @@ impl Budget {
         Self {
             pages: Arc::new(Semaphore::new(total)),
             total,
-            waiting: AtomicUsize::new(0),
-            waiter_added: Notify::new(),
+            slow_pages: Arc::new(Semaphore::new(0)),
+            slow_total: 0,
+            slow_transfers: Arc::default(),
             served: AtomicUsize::new(0),
             overload_message,
         }
     }
 
-    /// The number of pages to claim for `bytes`, capped at the size of the whole budget.
+    fn with_slow_share(bytes: usize, overload_message: &'static str) -> Self {
+        let budget = Self::new(bytes, overload_message);
+        let slow_total = budget.total / 2;
+        Self { slow_pages: Arc::new(Semaphore::new(slow_total)), slow_total, ..budget }
+    }
+
+    /// The number of pages to claim for `bytes`, capped at what slow clients cannot hold.
     fn pages(&self, bytes: usize) -> u32 {
-        bytes.div_ceil(PAGE).clamp(1, self.total) as u32
+        bytes.div_ceil(PAGE).clamp(1, self.total - self.slow_total) as u32
     }
 
     /// Waits for `bytes`, in order of arrival; `Overloaded` when the queue has not moved for [`MEMORY_WAIT`].
@@ -88,9 +111,6 @@ impl Budget {
         if let Some(claim) = self.try_claim(bytes) {
             return Ok(claim);
         }
-        self.waiting.fetch_add(1, Ordering::SeqCst);
-        self.waiter_added.notify_waiters();
-        let _waiting = Waiting(&self.waiting);
         let mut wait = std::pin::pin!(self.pages.clone().acquire_many_owned(self.pages(bytes)));
         loop {
             let served = self.served.load(Ordering::Relaxed);
@@ -116,20 +136,15 @@ impl Budget {
         self.free() >= bytes + self.total / 3 * PAGE
     }
 
-    /// Returns once a request is waiting for memory.
-    pub(crate) async fn contended(&self) {
-        loop {
-            let notified = self.waiter_added.notified();
-            if self.has_waiters() {
-                return;
-            }
-            notified.await;
-        }
+    /// Claims `bytes` of the slow share, if they are free. The memory itself needs a claim of its own.
+    pub(crate) fn try_claim_slow(&self, bytes: usize) -> Option<Claim> {
+        let pages = u32::try_from(bytes.div_ceil(PAGE)).ok()?;
+        self.slow_pages.clone().try_acquire_many_owned(pages).ok().map(Claim)
     }
 
-    /// Whether a request is waiting for memory.
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.waiting.load(Ordering::SeqCst) > 0
+    pub(crate) fn slow_transfer(&self) -> SlowTransfer {
+        self.slow_transfers.fetch_add(1, Ordering::Relaxed);
+        SlowTransfer { count: self.slow_transfers.clone(), share_bytes: self.slow_total * PAGE }
     }
 
     /// Bytes not in use.
@@ -139,6 +154,18 @@ impl Budget {
 }
 
 impl Claim {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.num_permits() * PAGE
+    }
+
+    /// Adds this claim to `held`, which must be from the same budget.
+    pub(crate) fn add_to(self, held: &mut Option<Claim>) {
+        match held {
+            Some(held) => held.0.merge(self.0),
+            None => *held = Some(self),
+        }
+    }
+
     /// Splits off a claim for `bytes`, if this claim is large enough.
     pub(crate) fn split(&mut self, bytes: usize) -> Option<Claim> {
         self.0.split(bytes.div_ceil(PAGE)).map(Claim)

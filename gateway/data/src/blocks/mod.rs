@@ -2,17 +2,21 @@
 
 pub mod body;
 pub(crate) mod budget;
+mod buffer;
 pub(crate) mod checksum;
+mod client_speed;
 pub mod digest;
+pub(crate) mod download;
 pub(crate) mod encrypt;
 mod manifests;
+mod part_order;
 pub mod read;
 pub(crate) mod receive;
 pub(crate) mod references;
 mod restore;
 pub(crate) mod rewrite;
 
-use crate::limits::DomainConfig;
+use crate::limits::{DomainConfig, UNCLAIMED_BYTES};
 use crate::rows::Rows;
 use budget::Memory;
 use hayloft_common::block;
@@ -26,6 +30,7 @@ use hayloft_proto::transport::flow_control::window::Transfer;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use lru::LruCache;
 use parking_lot::Mutex;
+use part_order::PartOrder;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -45,6 +50,7 @@ pub(crate) struct Blocks {
     /// For the plaintext and the ciphertext of full blocks in uploads.
     buffers: Arc<BufferPool>,
     flow: Arc<Flow>,
+    part_order: PartOrder,
     /// Batches the MD5 work of concurrent uploads.
     md5: Arc<Md5Batcher>,
     pub(crate) config: DomainConfig,
@@ -61,12 +67,18 @@ impl Blocks {
             buffers: BufferPool::new(rows.env.clone(), full_block, memory.uploads.free()),
             restoring,
             flow: rows.store.flow(),
+            part_order: PartOrder::default(),
             rows,
             memory,
             md5: Arc::default(),
             config,
             manifests: Mutex::new(LruCache::new(CACHED_LISTS)),
         }
+    }
+
+    /// The bytes that a transfer may buffer without a claim: a fraction of a block, even of a small one.
+    fn unclaimed_bytes(&self) -> usize {
+        UNCLAIMED_BYTES.min(self.config.block_size.div_ceil(4))
     }
 
     /// Registers an upload or download with the link's flow control.

@@ -4,20 +4,17 @@
 //! half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks prefetch a window of blocks, sized by the link's
 //! capacity and the client's speed (`proto::transport::flow_control`).
 //!
-//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw block is never
-//! copied, a compressed one once; a block costs about five allocations. A long block list is stored in separate manifest rows, which are read on
-//! demand, one per GiB, and cached.
+//! `download` decides what to fetch and what to keep. A raw block is never copied for a fast client, a compressed one once; a block costs
+//! about five allocations. A long block list is stored in separate manifest rows, which are read on demand, one per GiB, and cached.
 //!
 //! An encrypted block is decrypted in place. If it was compressed first, it must be fetched whole. A prefetch starts before the
 //! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
 
 use super::Blocks;
 use super::budget::{Claim, hold};
-use super::encrypt::{inline_bytes, undecryptable, unmasked};
+use super::encrypt::{undecryptable, unmasked};
 use crate::error::{DomainError, DomainResult};
-use crate::limits::MIN_GET_WINDOW;
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::env::TaskHandle;
 use hayloft_common::hash::Hash;
@@ -25,8 +22,6 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MANIFEST_CHUNK;
 use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
 use hayloft_common::slice;
-use hayloft_proto::transport::flow_control::Direction;
-use hayloft_proto::transport::flow_control::window::{ReadAhead, Transfer};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -65,7 +60,15 @@ impl Fetch {
     }
 
     /// The plain bytes of the piece. `customer_key` is needed if the fetch was started with a masked key.
-    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> DomainResult<Bytes> {
+    pub(super) async fn wait(self, customer_key: Option<&CustomerKey>) -> DomainResult<Bytes> {
+        let (bytes, claim) = self.wait_with_claim(customer_key).await?;
+        Ok(hold(bytes, claim))
+    }
+
+    pub(super) async fn wait_with_claim(
+        mut self,
+        customer_key: Option<&CustomerKey>,
+    ) -> DomainResult<(Bytes, Claim)> {
         let Ok(fetched) = (&mut self.result).await else {
             return Err(DomainError::Internal("a block fetch was cancelled".into()));
         };
@@ -74,7 +77,7 @@ impl Fetch {
             let customer_key = customer_key.ok_or(DomainError::CustomerKeyMissing)?;
             bytes = self.piece.unmasked(Some(customer_key)).decrypt(bytes)?;
         }
-        Ok(hold(bytes, claim))
+        Ok((bytes, claim))
     }
 }
 
@@ -123,7 +126,7 @@ impl Blocks {
 }
 
 /// Iterates over the pieces of a range.
-struct Plan {
+pub(super) struct Plan {
     version: VersionId,
     /// Loaded block entries that have not been yielded yet. The first starts at object offset `position`.
     blocks: VecDeque<BlockEntry>,
@@ -152,7 +155,7 @@ impl Piece {
         Self { entry: unmasked(self.entry, customer_key), from: self.from, to: self.to }
     }
 
-    fn is_masked(&self) -> bool {
+    pub(super) fn is_masked(&self) -> bool {
         self.entry.key.is_some_and(|key| key.is_masked())
     }
 
@@ -198,7 +201,7 @@ impl Piece {
 }
 
 impl Plan {
-    fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
+    pub(super) fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
         // Normalize an empty range, so that it yields no pieces instead of one empty piece.
         let range = if range.is_empty() { 0..0 } else { range };
         let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
@@ -229,7 +232,7 @@ impl Plan {
     }
 
     /// The next piece from the block entries already loaded.
-    fn pop(&mut self) -> Option<Piece> {
+    pub(super) fn pop(&mut self) -> Option<Piece> {
         while self.position < self.range.end {
             let entry = self.blocks.pop_front()?;
             let (start, len) = (self.position, u64::from(entry.len));
@@ -243,7 +246,7 @@ impl Plan {
         None
     }
 
-    async fn next(&mut self, blocks: &Arc<Blocks>) -> DomainResult<Option<Piece>> {
+    pub(super) async fn next(&mut self, blocks: &Arc<Blocks>) -> DomainResult<Option<Piece>> {
         loop {
             if let Some(piece) = self.pop() {
                 return Ok(Some(piece));
@@ -289,129 +292,6 @@ pub(crate) async fn pieces(
 /// The first piece of a range, if it is known without a manifest row.
 pub(crate) fn first_piece(data: &ObjectData, range: Range<u64>) -> Option<Piece> {
     Plan::new(VersionId::default(), data, range).pop()
-}
-
-struct Download {
-    blocks: Arc<Blocks>,
-    plan: Plan,
-    /// Fetches in flight, in order.
-    fetches: VecDeque<Fetch>,
-    transfer: Transfer,
-    read_ahead: ReadAhead,
-    /// When the client was last given a piece, and its length.
-    last_delivery: Option<(Duration, usize)>,
-    /// A piece that did not fit the window or the memory budget.
-    deferred: Option<Piece>,
-    prefetched: Option<Fetch>,
-    customer_key: Option<CustomerKey>,
-}
-
-impl Download {
-    /// Returns the next piece to fetch, or `None` at the end of the range.
-    ///
-    /// Also returns `None` if the next piece needs a manifest row while only a few fetches are in flight, so that those are
-    /// delivered first. With many fetches in flight the row is read at once, because draining them would leave the link idle for
-    /// two round trips.
-    async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
-        if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
-            return Ok(Some(piece));
-        }
-        if self.fetches.is_empty() || self.fetches.len() > MIN_GET_WINDOW {
-            self.plan.next(&self.blocks).await
-        } else {
-            Ok(None)
-        }
-    }
-
-    /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
-    fn has_capacity(&self, bytes: usize) -> bool {
-        let in_flight = self.fetches.len();
-        self.blocks.memory.downloads.can_spare(bytes)
-            && (in_flight + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
-            && self.transfer.admits(in_flight, bytes)
-    }
-
-    /// Starts fetches until the window is full.
-    async fn fill(&mut self) -> DomainResult<()> {
-        while let Some(planned) = self.next_piece().await? {
-            let customer_key = self.customer_key.as_ref();
-            let piece = planned.unmasked(customer_key);
-            if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
-                self.fetches.push_back(fetch);
-                continue;
-            }
-            let bytes = piece.memory();
-            let claim = if self.fetches.is_empty() {
-                self.blocks.memory.downloads.claim(bytes).await?
-            } else if self.has_capacity(bytes)
-                && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
-            {
-                claim
-            } else {
-                self.deferred = Some(planned);
-                return Ok(());
-            };
-            self.transfer
-                .record_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
-            self.fetches.push_back(Fetch::start(&self.blocks, piece, claim));
-        }
-        Ok(())
-    }
-
-    async fn next(&mut self) -> DomainResult<Option<Bytes>> {
-        if let Some((sent, bytes)) = self.last_delivery.take() {
-            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(sent));
-        }
-        self.fill().await?;
-        let Some(fetch) = self.fetches.pop_front() else { return Ok(None) };
-        let plain = fetch.wait(self.customer_key.as_ref()).await?;
-        self.last_delivery = Some((self.blocks.rows.env.now(), plain.len()));
-        Ok(Some(plain))
-    }
-}
-
-/// The bytes of `range`. `customer_key` must have been verified. After an error the stream ends.
-pub(crate) fn read(
-    blocks: Arc<Blocks>,
-    version: VersionId,
-    data: &ObjectData,
-    range: Range<u64>,
-    customer_key: Option<CustomerKey>,
-    prefetched: Option<Fetch>,
-) -> BoxStream<'static, DomainResult<Bytes>> {
-    if range.is_empty() {
-        return stream::empty().boxed();
-    }
-    if let Some(bytes) = inline_bytes(data, customer_key.as_ref()).transpose() {
-        let piece = bytes.and_then(|bytes| {
-            let range = range.start as usize..(range.end as usize).min(bytes.len());
-            bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
-                detail: format!("version {version} is shorter than its recorded size"),
-            })
-        });
-        return stream::once(async move { piece }).boxed();
-    }
-    let transfer = blocks.start_transfer(Direction::Download, MIN_GET_WINDOW);
-    let download = Download {
-        blocks,
-        plan: Plan::new(version, data, range),
-        fetches: VecDeque::new(),
-        transfer,
-        read_ahead: ReadAhead::default(),
-        last_delivery: None,
-        deferred: None,
-        prefetched,
-        customer_key,
-    };
-    stream::unfold(Some(download), |download| async move {
-        let mut download = download?;
-        match download.next().await {
-            Ok(Some(bytes)) => Some((Ok(bytes), Some(download))),
-            Ok(None) => None,
-            Err(error) => Some((Err(error), None)),
-        }
-    })
-    .boxed()
 }
 
 /// Encodes a block list for an object's row. Any manifest rows must be written already.

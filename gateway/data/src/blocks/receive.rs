@@ -2,8 +2,8 @@
 //!
 //! Each HTTP chunk is checksummed and copied into the block's buffer while it is in the processor's cache. That buffer is laid out
 //! as an uncompressed envelope (the stored format of a block), so it can be sent as it is. One job in the blocking pool compresses,
-//! encrypts and hashes the block, and a separate task computes the MD5. Memory for the buffer and its stored form is claimed before
-//! a block is started, and both come from a pool. Bodies known to be small have their own budget, so they never queue behind large ones.
+//! encrypts and hashes the block, and a separate task computes the MD5. [`super::buffer`] claims the memory. Bodies known
+//! to be small have their own budget, so they never queue behind large ones.
 //!
 //! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives,
 //! so the upload ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last
@@ -15,20 +15,22 @@
 
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
-use super::budget::{Budget, Claim, hold};
+use super::budget::hold;
+use super::buffer::BlockBuffer;
 use super::checksum::{Checksum, ChecksumAlgorithm};
+use super::client_speed::ClientSpeed;
 use super::digest::{Digester, Digests};
+use super::part_order::OrderedPart;
 use super::references::{ReferencedBlocks, Referrer};
 use crate::error::{DomainError, DomainResult};
-use crate::limits::{MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, OFFLOAD_BYTES, UPLOAD_STALL_TIMEOUT};
+use crate::limits::{MIN_PUT_WINDOW, OFFLOAD_BYTES};
 use crate::rows::dual_instant::DualInstant;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hayloft_common::block;
-use hayloft_common::buffers::Buffer;
-use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
@@ -86,76 +88,6 @@ impl Target {
     }
 }
 
-/// A block being filled: the kind byte of a raw envelope, then plain bytes.
-struct BlockBuffer<'a> {
-    envelope: Buffer,
-    capacity: usize,
-    memory: &'a Budget,
-    claim: Claim,
-}
-
-impl BlockBuffer<'_> {
-    /// Moves as much of `piece` as fits.
-    fn take(&mut self, piece: &mut Bytes) {
-        let free = self.capacity - self.envelope.len();
-        let n = free.min(piece.len());
-        if self.envelope.len() + n > self.envelope.capacity() {
-            // Reserve the full size, because doubling would overshoot it.
-            self.envelope.reserve_exact(free);
-        }
-        self.envelope.extend_from_slice(&piece[..n]);
-        piece.advance(n);
-    }
-
-    fn is_full(&self) -> bool {
-        self.envelope.len() == self.capacity
-    }
-}
-
-/// The time spent waiting for the client since it last sent [`MIN_PROGRESS_BYTES`].
-#[derive(Default)]
-struct StallGuard {
-    waited: Duration,
-    transferred: usize,
-}
-
-impl StallGuard {
-    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it has claimed from `held_budget`.
-    async fn next(&mut self, body: &mut Body, held_budget: Option<&Budget>) -> DomainResult<Option<Bytes>> {
-        let piece = loop {
-            let contended = async {
-                match held_budget {
-                    Some(memory) => memory.contended().await,
-                    None => std::future::pending().await,
-                }
-            };
-            let began = Instant::now();
-            // `biased` polls the body first, so data that has arrived is accepted even after the stall timeout.
-            let piece = tokio::select! { biased;
-                piece = body.next() => Some(piece),
-                () = contended => {
-                    let remaining = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
-                    tokio::time::timeout(remaining, body.next()).await.ok()
-                }
-            };
-            self.waited += began.elapsed();
-            match piece {
-                Some(piece) => break piece.transpose()?,
-                None if held_budget.is_some_and(Budget::has_waiters) => {
-                    let what = "the upload stalled while other requests were waiting for its buffer";
-                    return Err(DomainError::Overloaded { what });
-                }
-                None => {}
-            }
-        };
-        self.transferred += piece.as_ref().map_or(0, Bytes::len);
-        if self.transferred >= MIN_PROGRESS_BYTES {
-            *self = Self::default();
-        }
-        Ok(piece)
-    }
-}
-
 /// The blocks in flight and those already stored.
 #[derive(Default)]
 struct Sends<'a> {
@@ -206,7 +138,8 @@ struct Receiver<'a> {
     since: DualInstant,
     /// The next renewal, by `Env::now`.
     renew_at: Duration,
-    stall_guard: StallGuard,
+    speed: ClientSpeed,
+    order: Option<OrderedPart<'a>>,
 }
 
 /// Receives a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
@@ -230,7 +163,13 @@ pub(crate) async fn receive(
         has_manifest: false,
         since: DualInstant::now(&blocks.rows.env),
         renew_at: blocks.rows.env.now() + HEARTBEAT,
-        stall_guard: StallGuard::default(),
+        speed: ClientSpeed::new(blocks.config.block_size),
+        order: match target.owner {
+            BlockOwner::Part { upload, number, .. } if checks.lacks_keep_alive => {
+                Some(OrderedPart::new(&blocks.part_order, blocks.flow.window(Upload), upload, number))
+            }
+            _ => None,
+        },
     };
     let received = receiver.read_body(checks, body).await;
     // An upload that has stored nothing writes no tombstones, so that retries cannot fill the reserve.
@@ -283,24 +222,25 @@ impl<'a> Receiver<'a> {
     async fn read_body(&mut self, checks: &BodyChecks, mut body: Body) -> DomainResult<Received> {
         let mut size = 0u64;
         let mut buffer: Option<BlockBuffer<'_>> = None;
-        while let Some(mut piece) =
-            self.next_piece(&mut body, buffer.as_ref().map(|block| block.memory)).await?
-        {
+        while let Some(mut piece) = self.next_piece(&mut body, &mut buffer).await? {
             size += piece.len() as u64;
             check_length(size, checks.length)?;
             self.digester.update_checksum(&piece);
+            self.speed.record_bytes(piece.len());
             while !piece.is_empty() {
-                if buffer.as_ref().is_some_and(BlockBuffer::is_full) {
-                    Box::pin(self.send(buffer.take(), false)).await?;
+                let block = buffer.get_or_insert_with(|| {
+                    let remaining = checks.length.map(|length| length - (size - piece.len() as u64));
+                    BlockBuffer::new(self.blocks, self.blocks.encrypts(self.customer_key), remaining)
+                });
+                if block.is_full() {
+                    let may_be_small = checks.length.is_none() && self.entries.is_empty();
+                    while_sending(&mut self.sends, block.grow(&self.speed, may_be_small)).await??;
                 }
-                let mut block = match buffer.take() {
-                    Some(block) => block,
-                    None => {
-                        self.allocate_buffer(checks.length.map(|l| l - (size - piece.len() as u64))).await?
-                    }
-                };
-                block.take(&mut piece);
-                buffer = Some(block);
+                if block.is_full() {
+                    Box::pin(self.send(buffer.take(), false)).await?;
+                } else {
+                    block.take(&mut piece);
+                }
             }
         }
         if let Some(want) = checks.length.filter(|want| *want != size) {
@@ -311,23 +251,39 @@ impl<'a> Receiver<'a> {
         Ok(Received { size, digests, content })
     }
 
-    /// Reads the next chunk while driving sends and renewals. `held_budget` is the budget in which the upload has a claim.
+    /// Reads the next chunk while driving sends and renewals. Reduces `buffer` once the client turns out to be slow.
     async fn next_piece(
         &mut self,
         body: &mut Body,
-        held_budget: Option<&Budget>,
+        buffer: &mut Option<BlockBuffer<'a>>,
     ) -> DomainResult<Option<Bytes>> {
         loop {
-            let remaining = self.renew_at.saturating_sub(self.blocks.rows.env.now());
-            // Skip the read if the renewal is due. An expired timeout still polls the body first, so an always-ready body would
-            // postpone the renewal indefinitely.
-            if !remaining.is_zero() {
-                let next = tokio::time::timeout(remaining, self.stall_guard.next(body, held_budget));
-                if let Ok(piece) = while_sending(&mut self.sends, next).await? {
-                    return piece;
+            if let Some(allowance) = self.speed.allowance()
+                && let Some(block) = buffer.as_mut().filter(|block| block.is_whole())
+            {
+                block.shrink(allowance);
+                if block.is_whole() {
+                    Box::pin(self.send(buffer.take(), false)).await?;
                 }
             }
-            Box::pin(self.renew()).await?;
+            let until_renewal = self.renew_at.saturating_sub(self.blocks.rows.env.now());
+            // Skip the read if the renewal is due. An expired timeout still polls the body first, so an always-ready body would
+            // postpone the renewal indefinitely.
+            if until_renewal.is_zero() {
+                Box::pin(self.renew()).await?;
+                continue;
+            }
+            let limit =
+                if self.speed.is_slow() { until_renewal } else { until_renewal.min(self.speed.time_left()) };
+            let began = Instant::now();
+            let next = while_sending(&mut self.sends, tokio::time::timeout(limit, body.next())).await?;
+            self.speed.record_wait(began.elapsed(), &self.blocks.memory.uploads);
+            if let Ok(piece) = next {
+                return Ok(piece.transpose()?);
+            }
+            if limit == until_renewal {
+                Box::pin(self.renew()).await?;
+            }
         }
     }
 
@@ -349,29 +305,6 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Claims memory for the next block. `remaining`: bytes still to come, if known.
-    async fn allocate_buffer(&mut self, remaining: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
-        let config = &self.blocks.config;
-        let encrypts = self.blocks.encrypts(self.customer_key);
-        let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
-        let plain = remaining.map_or(max_len, |remaining| remaining.clamp(1, max_len as u64) as usize);
-        let memory = match remaining {
-            Some(remaining) if remaining <= config.inline_max as u64 => &self.blocks.memory.small,
-            _ => &self.blocks.memory.uploads,
-        };
-        let claim =
-            memory.claim(plain + if encrypts { encrypted_len(plain) + block::OVERHEAD } else { plain });
-        let claim = while_sending(&mut self.sends, claim).await??;
-        let capacity = plain + block::OVERHEAD;
-        // Most bodies of unknown length are small, so start small.
-        let may_be_small = remaining.is_none() && self.entries.is_empty();
-        let mut envelope =
-            self.blocks.buffers.take(if may_be_small { capacity.min(OFFLOAD_BYTES) } else { capacity });
-        envelope.clear();
-        envelope.push(block::RAW);
-        Ok(BlockBuffer { envelope, capacity, memory, claim })
-    }
-
     /// Encodes and sends a block.
     async fn send(&mut self, buffer: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
         let Some(buffer) = buffer else { return Ok(()) };
@@ -385,7 +318,7 @@ impl<'a> Receiver<'a> {
 
     /// Compresses, encrypts and hashes a block.
     async fn encode(&mut self, buffer: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
-        let BlockBuffer { envelope, mut claim, .. } = buffer;
+        let (envelope, mut claim) = while_sending(&mut self.sends, buffer.finish()).await??;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
             Some(part) => hold(envelope, part),
@@ -430,9 +363,15 @@ impl<'a> Receiver<'a> {
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> DomainResult<()> {
         let bytes = envelope.len();
         while !self.has_capacity(bytes) {
+            if let Some(order) = &self.order {
+                order.keep_turn(bytes);
+            }
             if let Some(sent) = self.sends.next().await {
                 sent?;
             }
+        }
+        if let Some(order) = &self.order {
+            while_sending(&mut self.sends, order.wait_for_turn(bytes)).await??;
         }
         self.sends.sent.insert(hash, Some(DualInstant::now(&self.blocks.rows.env)));
         let (blocks, referrer) = (self.blocks, self.target.referrer());
@@ -447,9 +386,7 @@ impl<'a> Receiver<'a> {
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
     async fn finish(&mut self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
-            let mut plain =
-                last.map_or_else(|| vec![block::RAW], |mut buffer| std::mem::take(&mut *buffer.envelope));
-            plain.drain(..block::OVERHEAD);
+            let plain = last.map(BlockBuffer::into_plain).unwrap_or_default();
             let digests = self.digester.finish_with(&plain);
             return Ok((digests, Content::Inline(self.blocks.inline(plain, self.customer_key))));
         }
@@ -466,6 +403,8 @@ impl<'a> Receiver<'a> {
             return Ok((self.digester.finish().await?, Content::SingleBlock(encoded)));
         }
         self.send(last, true).await?;
+        // The next part can use the link while the last blocks are in flight.
+        self.order = None;
         self.has_manifest = self.entries.len() > MAX_ROW_BLOCKS;
         if self.has_manifest {
             let (blocks, version, entries) = (self.blocks.clone(), self.target.version, self.entries.clone());

@@ -3,7 +3,7 @@
 //! Each operation claims memory, checks sizes, calls [`K2vStore`] and truncates the response. Nothing here knows HTTP or JSON, and causality is
 //! left to `common::k2v`.
 //!
-//! Memory is claimed before a request is read ([`Items::receive`]) and once a response's size is known, and is held until the last byte is used
+//! Memory is claimed while a request is read ([`Items::receive`]) and once a response's size is known, and is held until the last byte is used
 //! ([`Claimed`]). Beyond [`MAX_K2V_RESPONSE`], searches are truncated and return a continuation key.
 
 mod batch;
@@ -16,18 +16,20 @@ mod single;
 pub mod types;
 
 use crate::blocks::body::Body;
-use crate::blocks::budget::Memory;
+use crate::blocks::budget::{Claim, Memory};
 use crate::control::Control;
 use crate::error::DomainError;
-use crate::limits::{DomainConfig, MAX_K2V_RESPONSE};
+use crate::limits::{DomainConfig, MAX_K2V_RESPONSE, SLOW_CLIENT_WAIT, UNCLAIMED_BYTES};
 use crate::rows::Rows;
 use crate::store::items::K2vStore;
+use bytes::Bytes;
 use claimed::Claimed;
 use error::{ItemError, ItemResult};
 use futures::StreamExt as _;
 use hayloft_common::config::K2vApiConfig;
 use shared::Polls;
 use std::sync::Arc;
+use tokio::time::{Instant, timeout};
 
 /// The items of all buckets. A gateway has one instance.
 pub struct Items {
@@ -59,7 +61,8 @@ impl Items {
         self.rows.store.k2v()
     }
 
-    /// Reads a whole body of at most `max` bytes. First claims `memory_factor` times its `declared` length, to cover what is parsed from it.
+    /// Reads a whole body of at most `max` bytes. Claims `memory_factor` times its `declared` length, to cover what is parsed from it.
+    /// While a slow client sends, only the bytes that have arrived are claimed, from the budget for documents.
     pub async fn receive(
         &self,
         mut body: Body,
@@ -73,21 +76,51 @@ impl Items {
             return Err(too_large);
         }
         let budget = if expected <= self.inline_max { &self.memory.small } else { &self.memory.uploads };
-        let claim = budget.claim(expected.saturating_mul(memory_factor)).await?;
-        let mut data = Vec::with_capacity(declared.map_or(0, |_| expected));
-        while let Some(piece) = body.next().await {
-            let piece = piece.map_err(DomainError::Body)?;
-            if data.len() + piece.len() > expected {
+        let cost = expected.saturating_mul(memory_factor);
+        let (mut data, mut claim, mut slow_claim) = (Vec::new(), None, None);
+        let mut time_left = SLOW_CLIENT_WAIT;
+        loop {
+            let began = Instant::now();
+            let next = if time_left.is_zero() {
+                Ok(body.next().await)
+            } else {
+                timeout(time_left, body.next()).await
+            };
+            time_left = time_left.saturating_sub(began.elapsed());
+            let piece = match next {
+                Ok(None) => break,
+                Ok(Some(piece)) => piece.map_err(DomainError::Body)?,
+                Err(_) => Bytes::new(),
+            };
+            let len = data.len() + piece.len();
+            if len > expected {
                 return Err(too_large);
+            }
+            if time_left.is_zero() {
+                claim = None;
+                let missing =
+                    len.saturating_sub(UNCLAIMED_BYTES + slow_claim.as_ref().map_or(0, Claim::bytes));
+                if missing > 0 {
+                    self.memory.documents.claim(missing).await?.add_to(&mut slow_claim);
+                }
+            } else if len > UNCLAIMED_BYTES && claim.is_none() {
+                claim = Some(budget.claim(cost).await?);
             }
             data.extend_from_slice(&piece);
         }
+        let claim = match claim {
+            Some(claim) => claim,
+            None => budget.claim(cost).await?,
+        };
         Ok(Claimed::new(data, claim))
     }
 
     /// Claims `cost` bytes for a response that has been read.
     async fn claim_response<T>(&self, value: T, cost: usize) -> ItemResult<Claimed<T>> {
-        let claim = self.memory.downloads.claim(cost).await?;
+        // A small response fits into the socket's buffer, so its claim does not wait for the client.
+        let budget =
+            if cost <= UNCLAIMED_BYTES { &self.memory.downloads } else { &self.memory.item_responses };
+        let claim = budget.claim(cost).await?;
         Ok(Claimed::new(value, claim))
     }
 }

@@ -17,8 +17,9 @@ use super::types::{CopyObject, ObjectHead, PutDone, detail_of};
 use super::{Objects, checksums};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{Digester, Digests};
+use crate::blocks::download;
 use crate::blocks::encrypt::inline_bytes;
-use crate::blocks::read::{self, Piece, pieces};
+use crate::blocks::read::{Piece, pieces};
 use crate::blocks::receive::Content;
 use crate::blocks::references::{ReferencedBlocks, Referrer};
 use crate::blocks::rewrite::Destination;
@@ -205,7 +206,7 @@ impl Objects {
         range: Range<u64>,
     ) -> DomainResult<BoxStream<'static, DomainResult<Bytes>>> {
         let (version, customer_key) = (source.version.blocks_id(), source.customer_key.clone());
-        Ok(read::read(self.blocks.clone(), version, &source.detail()?.data, range, customer_key, None))
+        Ok(download::read(self.blocks.clone(), version, &source.detail()?.data, range, customer_key, None))
     }
 
     /// Reads a range of the source to compute its digests.

@@ -6,8 +6,8 @@
 use super::Objects;
 use super::row::{check_key, read_object};
 use super::types::{ObjectHead, PartView};
-use crate::blocks::Blocks;
 use crate::blocks::read::{self, Fetch};
+use crate::blocks::{Blocks, download};
 use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
 use crate::rows::decode;
@@ -52,7 +52,7 @@ impl OpenObject {
             (Source::External(reader), _) => reader(range),
             (Source::Stored { blocks, prefetched }, Some(detail)) => {
                 let version = self.head.version.blocks_id();
-                read::read(blocks, version, &detail.data, range, self.head.customer_key, prefetched)
+                download::read(blocks, version, &detail.data, range, self.head.customer_key, prefetched)
             }
             (Source::Stored { .. }, None) => Box::pin(futures::stream::empty()),
         }

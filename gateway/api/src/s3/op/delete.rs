@@ -5,7 +5,9 @@ use crate::authorize::Permit;
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::{DeletedObject, XmlWriter};
 use crate::s3::{S3Response, conceal, condition};
-use hayloft_gateway_data::{Bucket, DeleteOutcome, Deletion, VersionName};
+use hayloft_gateway_data::{
+    Bucket, DeleteOutcome, Deleted, Deletion, DomainError, DomainResult, Etags, Precondition, VersionName,
+};
 use hayloft_gateway_http::access_log::{self, BatchKey};
 use http::StatusCode;
 use std::sync::Arc;
@@ -22,7 +24,12 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
         condition,
         bypass: lock::bypasses_governance(&cx, cx.permit()?)?,
     };
-    let deleted = cx.gateway.overlay.remove(&bucket, deletion).await?;
+    let requires_object = requires_any_object(&deletion, cx.permit()?);
+    let mut result = cx.gateway.overlay.remove(&bucket, deletion).await;
+    if requires_object {
+        Box::pin(fail_on_delete_marker(&cx, &bucket, key, &mut result)).await;
+    }
+    let deleted = result?;
     let mut response = empty(StatusCode::NO_CONTENT);
     if deleted.marker.is_some() {
         set(response.headers_mut(), "x-amz-delete-marker", "true");
@@ -66,7 +73,17 @@ pub(in crate::s3) async fn objects(mut cx: Context, bucket: Arc<Bucket>) -> S3Re
         };
         record.lock().batch = entries.map(logged).collect();
     }
-    let outcomes = cx.gateway.overlay.remove_many(&bucket, allowed).await;
+    let requires_object: Vec<bool> = allowed
+        .iter()
+        .zip(&permits)
+        .map(|(deletion, permit)| requires_any_object(deletion, permit))
+        .collect();
+    let mut outcomes = cx.gateway.overlay.remove_many(&bucket, allowed).await;
+    for (outcome, requires_object) in outcomes.iter_mut().zip(requires_object) {
+        if requires_object {
+            fail_on_delete_marker(&cx, &bucket, &outcome.key, &mut outcome.result).await;
+        }
+    }
     if let Some(record) = &record {
         for (logged, outcome) in record.lock().batch.iter_mut().zip(&outcomes) {
             logged.result = outcome
@@ -83,6 +100,25 @@ pub(in crate::s3) async fn objects(mut cx: Context, bucket: Arc<Bucket>) -> S3Re
     }
     xml.close("DeleteResult");
     Ok(xml_response(xml))
+}
+
+/// Whether the deletion has `If-Match: *`, and its caller may learn that the key has no current object.
+fn requires_any_object(deletion: &Deletion, permit: &Permit) -> bool {
+    let is_wildcard = deletion.condition.as_ref().is_some_and(|condition| match &condition.precondition {
+        Precondition::Present => true,
+        Precondition::Compound(compound) => compound.if_match == Some(Etags::Any),
+        Precondition::Absent | Precondition::Etag(_) => false,
+    });
+    is_wildcard && deletion.version.is_none() && permit.reveals_absence()
+}
+
+/// S3 answers `If-Match: *` with 412 if the latest version is a delete marker, and with 404 only if the key has no version.
+async fn fail_on_delete_marker(cx: &Context, bucket: &Bucket, key: &str, result: &mut DomainResult<Deleted>) {
+    if matches!(result, Err(DomainError::NoSuchKey { .. }))
+        && let Ok(Some(_)) = cx.gateway.objects.latest_marker(bucket, key).await
+    {
+        *result = Err(DomainError::PreconditionFailed { condition: "If-Match" });
+    }
 }
 
 fn write_outcome(xml: &mut XmlWriter, outcome: &DeleteOutcome, permit: &Permit, quiet: bool) {

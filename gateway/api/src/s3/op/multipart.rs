@@ -1,7 +1,7 @@
 //! Multipart uploads: create, put a part, list parts, complete, abort.
 
 use super::list::write_initiator;
-use super::put::with_body;
+use super::put::{expects_continue, with_body};
 use super::{
     Context, acl, empty, lifecycle, lock, owner, set_checksum, set_etag, set_expiry, set_new_version, tags,
     write_checksum, xml_response,
@@ -16,6 +16,7 @@ use hayloft_common::schema::{ChecksumKind, Initiator, ObjectMetadata};
 use hayloft_gateway_data::{
     Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, NamedPart, PutDone, UploadRef,
 };
+use hayloft_gateway_http::proxies;
 use hayloft_gateway_http::{date, percent};
 use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub(in crate::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     let number = cx.request.required_part_number()?;
     let (mut checks, trailer) = cx.request.checks()?;
     checks.customer_key = cx.encryption.customer_key().cloned();
+    checks.lacks_keep_alive = proxies::is_proxied(&cx.request.headers) && !expects_continue(&cx.request);
     cx.check_not_blocked(&bucket).await?;
     let target = target(&cx, bucket)?;
     let length = checks.length.unwrap_or(u64::MAX);

@@ -102,7 +102,7 @@ fn reauthorize_at_end(
 }
 
 /// Whether the client waits for `100 Continue`.
-fn expects_continue(request: &S3Request) -> bool {
+pub(super) fn expects_continue(request: &S3Request) -> bool {
     let expect = request.headers.get("expect").map(http::HeaderValue::as_bytes);
     expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
 }
