@@ -6,6 +6,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+/// The name of the file that marks a directory as a node's data disk.
+pub const DISK_MARKER: &str = "hayloft-disk";
+
 /// Whether a file system, a NAS or a desktop creates entries of this name by itself, such as `@eaDir`, `#recycle` or `.nfs0001`.
 /// They may appear in any directory, and hold no data of an object store.
 pub fn is_foreign(name: impl AsRef<OsStr>) -> bool {

@@ -95,9 +95,19 @@ def heads(files):
             yield f"{path}: it never runs; add it to main.rs"
 
 
+def positional_fields(files: list[pathlib.Path]) -> Iterator[str]:
+    """Messages and rows are arrays, in which a field takes the place of an omitted one before it."""
+    omitted = re.compile(r"skip_serializing_if.*\n.* (\w+): .*,\n((?: *(?:///|#\[).*\n)*) *(?:pub )?\w+: ")
+    for path in files:
+        if re.fullmatch(r"proto/rpc/src/message/.*\.rs|common/src/schema/\w+\.rs", path.as_posix()):
+            for field, following in omitted.findall((ROOT / path).read_text()):
+                if "Never present without the field before it" not in following:
+                    yield f"{path}: `{field}` can be omitted, but is not the last field; implement `Serialize` as `NodeStatus` does"
+
+
 def main():
     files = tracked()
-    problems = [*licences(), *testing_feature(), *one_build(), *load_tester(), *tree(files), *heads(files)]
+    problems = [*licences(), *testing_feature(), *one_build(), *load_tester(), *tree(files), *heads(files), *positional_fields(files)]
     print("\n".join(problems) if problems else f"{len(files)} files are tidy")
     return 1 if problems else 0
 

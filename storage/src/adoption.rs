@@ -6,10 +6,10 @@
 //! - Another node *adopts* them. It takes only the blocks, and gets its rows from its peers, so that deleted rows cannot reappear.
 
 use crate::blocks::{self, DiskConfig, DiskId, Identity, OpenError};
-use crate::daemon::IDENTITY_FILE;
 use crate::data_disks::known_disks;
 use crate::disk::{Disk, RealDisk};
 use crate::layout_store::{ForceError, ForcedLoss, stored_state};
+use crate::meta::format::IDENTITY_FILE;
 use crate::meta::{Batch, Engine, MetaError, Space, View as _};
 use crate::recovery::{Catalog, OnDamage, RecoveryError, State, StateView};
 use crate::rounds::{BLOCK_SCAN, Round, round_key};

@@ -3,6 +3,8 @@
 //! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. `process.rs` passes the
 //! real ones and waits for the stop signal.
 
+mod background;
+
 use crate::adoption;
 use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::commit;
@@ -12,6 +14,7 @@ use crate::disk::{Disk, RealDisk};
 use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation, stored_incarnation};
 use crate::limits::{DEFAULT_DISK_RESERVE, DEFAULT_SEGMENT_SIZE, OPEN_SEGMENTS_PER_DISK};
 use crate::meta::fjall::{self, FjallEngine};
+use crate::meta::format::IDENTITY_FILE;
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
 use crate::preflight;
@@ -21,32 +24,14 @@ use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
 use crate::tables;
-use crate::workers::disks::compaction::Compaction;
-use crate::workers::disks::metadata_compaction::MetadataCompaction;
-use crate::workers::disks::metadata_mirror::MetadataMirror;
-use crate::workers::disks::rebalance::Rebalance;
-use crate::workers::disks::retained_blocks::RetainedBlocks;
-use crate::workers::disks::trim::Trim;
-use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot, staged_rows};
-use crate::workers::gc::check_references::CheckRefs;
-use crate::workers::gc::drop_events::DropEvents;
-use crate::workers::gc::drop_versions::DropVersions;
-use crate::workers::gc::promises::{self, Promises};
-use crate::workers::gc::tombstones::Tombstones;
-use crate::workers::layout::layout_driver;
-use crate::workers::layout::layout_sync::{self, LayoutSync};
-use crate::workers::layout::partition_drop::{self, PartitionDrop};
-use crate::workers::repair::block_scan::BlockScan;
+use crate::workers::disks::{checkpoint, disk_monitor};
 use crate::workers::repair::complete_copy;
-use crate::workers::repair::recount::Recount;
-use crate::workers::repair::resync::Resync;
-use crate::workers::repair::scrub::Scrub;
-use crate::workers::repair::table_sync::{self, TableSync};
-use crate::workers::repair::verify::Verify;
-use crate::workers::{self, Background, Settings};
+use crate::workers::support::disk_records::save_records;
+use crate::workers::{Background, Settings};
 use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
+use background::start_workers;
 use hayloft_common::boxed;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::date::write_iso;
@@ -72,8 +57,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The node's key, in its metadata directory.
-pub(crate) const IDENTITY_FILE: &str = "node_key.pem";
 /// How long in-flight calls may take to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -127,9 +110,7 @@ impl Running {
             tracing::warn!(%error, "cannot record that the metadata mirror has every acknowledged write");
         }
         // Without the lock, which the disk monitor keeps while it waits for a disk that hangs.
-        if let Err(error) =
-            disk_monitor::save_records(&self.node, &mut None, self.node.blocks.store.records()).await
-        {
+        if let Err(error) = save_records(&self.node, &mut None, self.node.blocks.store.records()).await {
             tracing::warn!(%error, "cannot store the last errors of the data disks");
         }
         if let Err(error) = self.background.recovery.flush().await {
@@ -329,55 +310,6 @@ fn announced_addresses(address: String, is_unannounced: bool, trust: &Trust) -> 
     } else {
         vec![address]
     }
-}
-
-/// Starts the background workers.
-fn start_workers(background: &Arc<Background>) {
-    workers::start(background, Verify::default());
-    workers::start(background, DropVersions::default());
-    workers::start(background, DropEvents::default());
-    workers::start(background, CheckRefs::default());
-    workers::start(background, Tombstones::default());
-    workers::start(background, Resync::default());
-    workers::start(background, BlockScan::default());
-    workers::start(background, Compaction::default());
-    workers::start(background, MetadataCompaction);
-    workers::start(background, Rebalance::default());
-    workers::start(background, MetadataMirror);
-    workers::start(background, RetainedBlocks::default());
-    workers::start(background, Trim::new(&*background.node.rows.engine));
-    workers::start(background, Scrub::default());
-    workers::start(background, TableSync::default());
-    workers::start(background, LayoutSync::default());
-    workers::start(background, PartitionDrop::default());
-    workers::start(background, Promises::new(&background.node.env));
-    workers::start(background, Recount::default());
-    layout_driver::start(background);
-    wake_on_layout_change(background);
-    staged_rows::compare_when_decided(background);
-    if let (Some(snapshots), Some(interval)) =
-        (background.snapshots.clone(), background.settings.snapshot_interval)
-    {
-        workers::start(background, scheduled_snapshot::ScheduledSnapshot::new(snapshots, interval));
-    }
-}
-
-/// On each new layout epoch, wakes the workers that depend on the layout and ends the K2V poll sessions of older epochs.
-fn wake_on_layout_change(background: &Arc<Background>) {
-    let background = background.clone();
-    let env = background.node.env.clone();
-    env.spawn("layout watch", async move {
-        let node = &background.node;
-        let mut epochs = node.control.cluster.epochs();
-        while epochs.changed().await.is_ok() {
-            if let Some(plane) = node.rows.started_plane() {
-                plane.commit.k2v().hub.end_before(node.control.cluster.layout().epoch);
-            }
-            for worker in [table_sync::NAME, layout_sync::NAME, partition_drop::NAME, promises::NAME] {
-                background.workers.wake(worker);
-            }
-        }
-    });
 }
 
 /// The node's key, made at the first start.

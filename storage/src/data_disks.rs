@@ -147,7 +147,9 @@ fn open_store(
     }
     let store = BlockStore::open(in_use, identity, config, env.clone())?;
     store.load_records(records);
-    retired.into_iter().for_each(|disk| store.add_retired(disk));
+    for disk in retired {
+        store.add_retired(disk);
+    }
     store.forget_removed_disks();
     Ok(store)
 }

@@ -6,6 +6,7 @@
 use crate::blocks::{DiskConfig, DiskStats, OpenError};
 use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::workers::disks::{disk_monitor, rebalance};
+use crate::workers::support::disk_records::save_records;
 use crate::workers::{Background, WorkerError};
 use hayloft_proto_rpc::message::membership::DiskStatus;
 use hayloft_proto_rpc::resources::DiskDetail;
@@ -55,7 +56,7 @@ pub async fn apply(
     disk_monitor::reopen_missing_disks(background).await;
     node.blocks.store.end_opening();
     background.workers.wake(rebalance::NAME);
-    disk_monitor::save_records(node, &mut saved, node.blocks.store.records()).await?;
+    save_records(node, &mut saved, node.blocks.store.records()).await?;
     Ok(changed?)
 }
 

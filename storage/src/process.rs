@@ -2,13 +2,12 @@
 
 use crate::adoption::{self, FORCE_FILE, TRUST_FILE, match_disks_to_nodes};
 use crate::blocks::BlockConfig;
-use crate::daemon::{
-    IDENTITY_FILE, Parts, Running, block_config, disk_configs, empty_layout, identity, open_engine, start,
-};
+use crate::daemon::{Parts, Running, block_config, disk_configs, empty_layout, identity, open_engine, start};
 use crate::disk::RealDisk;
 use crate::disk_changes::{self, REQUEST_FILE, Request};
 use crate::hosting::Machine;
 use crate::layout_store::LayoutStore;
+use crate::meta::format::IDENTITY_FILE;
 use crate::observe::{self, Observer};
 use crate::snapshot::Snapshots;
 use crate::workers::on_demand;

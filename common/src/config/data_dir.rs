@@ -8,9 +8,6 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// The name of the file that marks a directory as a node's data disk.
-pub const MARKER: &str = "hayloft-disk";
-
 /// One directory of blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -4,10 +4,10 @@
 //! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
 //! own rules: see [`secret`](super::secret).
 
-use super::data_dir::MARKER;
 use super::known_keys::KnownKeys;
 use super::problem::{Problem, line_of};
 use super::secret::EnvVars;
+use crate::file::DISK_MARKER;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -160,7 +160,7 @@ fn interpretations(variable: &Variable) -> Vec<DeValue<'_>> {
         Err(_)
             if variable.path == ["data_dir"]
                 && text.contains(',')
-                && !Path::new(text).join(MARKER).exists() =>
+                && !Path::new(text).join(DISK_MARKER).exists() =>
         {
             vec![items]
         }

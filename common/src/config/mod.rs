@@ -33,7 +33,7 @@ pub mod variables;
 mod workers;
 
 pub use console::ConsoleConfig;
-pub use data_dir::{DataDir, MARKER, Preallocate};
+pub use data_dir::{DataDir, Preallocate};
 pub use gateway::{
     BlockRelay, CacheConfig, Compression, GatewayAdmin, GatewayConfig, K2vApiConfig, LimitsConfig,
 };

@@ -35,7 +35,7 @@ def timed_replace(config: str, old: pathlib.Path, new: pathlib.Path, client: End
 
     size = sum(disk["detail"]["usedBytes"] for disk in disks()["disks"])
     hard_disk.drop_from_cache(old)
-    began, latencies = time.monotonic(), []
+    began, latencies = time.monotonic(), list[float]()
     run("hayloft", "disk", "replace", old, new, "--config", config)
     while str(old) not in disks()["retiredDisks"]:
         if time.monotonic() > began + TIMEOUT_SECONDS:
@@ -64,7 +64,8 @@ def retire(plan: Plan) -> Json:
         count = plan.size(20_000, 100)
         for number in range(count):
             (sources / str(number)).write_bytes(os.urandom(OBJECT_BYTES))
-        run(*s3.curl(), "--parallel", "--fail-early", "--upload-file", f"{sources}/[0-{count - 1}]", f"{s3.url}/{s3.bucket}/")
+        files = f"{sources}/[0-{count - 1}]"
+        run(*s3.curl(), "--parallel", "--fail-early", "--upload-file", files, f"{s3.url}/{s3.bucket}/")
         timed_replace(config, plan.work / "cluster" / "storage1" / "data", first, None)
         # A node counts as in use for a minute after a request.
         time.sleep(plan.size(65, 0))

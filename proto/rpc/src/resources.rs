@@ -4,6 +4,8 @@ use crate::message::membership::LimitedRate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::message::membership::DiskDetail;
+
 /// A disk of a storage node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Disk {
@@ -16,30 +18,6 @@ pub struct Disk {
     /// Absent if the node runs release 0.5 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<DiskDetail>,
-}
-
-/// The use and the history of a data disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DiskDetail {
-    /// The ID in its marker file; `null` if the node has never seen a disk there.
-    pub id: Option<String>,
-    /// Its blocks, and the recovery points that no other disk of the node has. This is what a retirement has left to move.
-    pub used_bytes: u64,
-    /// Failed reads and writes and corrupt blocks since the node began to use it, also those that were repaired.
-    pub errors: u64,
-    pub last_error: Option<String>,
-    /// When a scrub last finished reading it, in milliseconds since the Unix epoch.
-    pub last_scrub_ms: Option<u64>,
-    /// Whether it cannot be read now. It may still have its data.
-    pub is_offline: bool,
-    /// False for a disk that holds data, but is missing from `data_dir`.
-    pub is_listed: bool,
-    pub is_retiring: bool,
-    /// The estimated time until its data has moved to the other disks.
-    pub secs_left: Option<u64>,
-    /// Why its data cannot move now.
-    pub obstacle: Option<String>,
 }
 
 /// Traffic in one direction.

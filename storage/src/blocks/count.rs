@@ -1,7 +1,7 @@
 //! Computes the usage of newly opened disks from the index, and detects segments that were deleted or truncated while they were closed.
 
+use super::disk_records::Copies;
 use super::index::{BlockIndex, DiskId};
-use super::inventory::Copies;
 use super::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -15,6 +15,7 @@
 
 use hayloft_common::process::is_shortage;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 
@@ -253,6 +254,28 @@ fn is_disk_error(error: &io::Error) -> bool {
     // An error without an errno comes from a test or a library, not from the operating system.
     let Some(number) = error.raw_os_error() else { return true };
     [Errno::IO, Errno::NXIO, Errno::NODEV, Errno::STALE].iter().any(|errno| errno.raw_os_error() == number)
+}
+
+/// The errors of one disk since it was opened.
+#[derive(Default)]
+pub(super) struct Faults {
+    /// Where reads have failed. Clients retry, so each place counts once.
+    pub(super) places: BTreeSet<(String, u64)>,
+    /// The number of errors that the disk's record lacks, and the last of them.
+    pub(super) unrecorded: Option<(u64, String)>,
+}
+
+/// Applies an event and logs any state change. Disk health is logged only here.
+pub(super) fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
+    match monitor.apply(event) {
+        Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
+        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),
+        Some(Health::ReadOnly { .. }) if monitor.is_retiring => {
+            tracing::info!(disk = name, "data disk is being retired");
+        }
+        Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
+        None => {}
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use super::marker::MARKER;
 use super::volume::Volume;
 use crate::disk::Access;
 use hayloft_common::process::is_shortage;
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 
@@ -16,15 +15,6 @@ const PLACE_BYTES: u64 = 1 << 20;
 const MAX_PLACES: usize = 10_000;
 /// The number of segments that are tried before a disk counts as unreadable.
 const PROBED_SEGMENTS: usize = 8;
-
-/// The errors of one disk since it was opened.
-#[derive(Default)]
-pub(super) struct Faults {
-    /// Where reads have failed. Clients retry, so each place counts once.
-    pub(super) places: BTreeSet<(String, u64)>,
-    /// The number of errors that the disk's record lacks, and the last of them.
-    pub(super) unrecorded: Option<(u64, String)>,
-}
 
 impl Volume {
     pub(super) fn count_error(&self, action: &str, error: &dyn Display) {

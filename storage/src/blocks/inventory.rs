@@ -5,76 +5,11 @@
 //! by a new disk at its path, or by the operator.
 
 use super::disk_health::{Event, Health};
-use super::index::{DiskId, Location};
+use super::disk_records::DiskRecords;
+use super::index::DiskId;
 use super::{BlockError, BlockStore, Disks};
 use crate::limits::MAX_BAD_PLACES;
-use hayloft_common::codec::Format;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::path::Path;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DiskRecord {
-    pub(crate) path: String,
-    pub(crate) errors: u64,
-    pub(crate) last_error: Option<String>,
-    pub(crate) last_scrub_ms: Option<u64>,
-    pub(crate) is_released: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DiskRecords {
-    pub(crate) disks: BTreeMap<DiskId, DiskRecord>,
-}
-
-impl Format for DiskRecords {
-    const NAME: &'static str = "record of data disks";
-}
-
-/// The indexed and retained copies on one disk. The figures may be negative until the initial count has finished.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Copies {
-    count: i64,
-    bytes: i64,
-}
-
-impl Copies {
-    pub(super) fn change(&mut self, location: &Location, count: i64) {
-        self.count += count;
-        self.bytes += count * i64::from(location.len);
-    }
-}
-
-#[derive(Default)]
-pub(super) struct Inventory {
-    pub(super) records: DiskRecords,
-    copies: BTreeMap<DiskId, Copies>,
-}
-
-impl Inventory {
-    pub(super) fn reset_copies(&mut self) {
-        self.copies.clear();
-    }
-
-    pub(super) fn add_copies(&mut self, counted: BTreeMap<DiskId, Copies>) {
-        for (disk, Copies { count, bytes }) in counted {
-            let copies = self.copies.entry(disk).or_default();
-            *copies = Copies { count: copies.count + count, bytes: copies.bytes + bytes };
-        }
-    }
-
-    pub(super) fn copy_changed(&mut self, old: Option<Location>, new: Option<Location>) {
-        for (location, count) in [(new, 1), (old, -1)] {
-            if let Some(location) = location {
-                self.copies.entry(location.disk).or_default().change(&location, count);
-            }
-        }
-    }
-
-    pub(super) fn is_used(&self, disk: DiskId) -> bool {
-        self.copies.get(&disk).is_some_and(|copies| copies.count > 0)
-    }
-}
 
 impl Disks {
     fn is_configured(&self, disk: DiskId) -> bool {
@@ -154,13 +89,5 @@ impl BlockStore {
                 worn.event(Event::WornOut);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_encoding_of_the_records_is_stable() {
-        crate::golden::check::<super::DiskRecords>();
     }
 }

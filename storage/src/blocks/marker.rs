@@ -13,7 +13,7 @@ use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
 
-pub use hayloft_common::config::MARKER;
+pub use hayloft_common::file::DISK_MARKER as MARKER;
 
 const MARKER_TMP: &str = "hayloft-disk.tmp";
 const DESCRIPTION: &str = "Hayloft data directory; do not edit or remove";

@@ -21,6 +21,7 @@
 mod config;
 mod count;
 pub mod disk_health;
+mod disk_records;
 mod disk_reserve;
 mod error;
 mod faults;
@@ -32,6 +33,7 @@ mod marker;
 mod pack;
 pub mod place;
 mod plain;
+mod preallocation;
 mod reconfigure;
 mod retained;
 mod returns;
@@ -46,12 +48,12 @@ mod watch;
 
 pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
+pub(crate) use disk_records::{DiskRecord, DiskRecords};
 pub use error::{BlockError, OpenError};
 pub use hayloft_common::id::Identity;
 pub use index::{
     BlockIndex, DiskAddress, DiskId, IndexObserver, Location, LocationError, MemoryIndex, RetainedCopy,
 };
-pub(crate) use inventory::{DiskRecord, DiskRecords};
 pub(crate) use marker::initialize;
 pub use marker::{MARKER, adopt, inspect, move_to_cluster, owner};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
@@ -109,7 +111,7 @@ struct Inner {
     identity: Identity,
     disks: RwLock<Disks>,
     /// Never locked before `disks`.
-    inventory: Mutex<inventory::Inventory>,
+    inventory: Mutex<disk_records::Inventory>,
     /// See [`BlockStore::file_losses`].
     file_losses: AtomicU64,
     has_refused: AtomicBool,

@@ -2,10 +2,9 @@
 //!
 //! Unless noted, every function does blocking I/O, so `BlockStore` calls it on a blocking thread.
 
-use super::disk_health::{Event, Health, Monitor};
+use super::disk_health::{Event, Faults, Health, Monitor, record_event};
 use super::disk_reserve::DiskReserve;
 use super::error::BlockError;
-use super::faults::Faults;
 use super::format::{
     BLOCKS, HEADER, RecordHeader, RecordKind, SEGMENTS, TMP, check_record, plain_path, record_size,
     segment_path,
@@ -31,11 +30,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-
-/// Preallocation requires free space for this many segments.
-const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
-/// (batches, bytes): until a disk has written this many batches since startup, preallocation is limited to this many bytes.
-const WARM_UP_LIMITS: (u64, u64) = (64, 96 << 20);
 
 /// The reply channel of a packed put, and its share of the write queue.
 pub(super) struct Ticket {
@@ -86,10 +80,10 @@ pub(super) struct Volume {
     pub(super) usage: Mutex<Usage>,
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
-    packer: Mutex<PackWriter>,
+    pub(super) packer: Mutex<PackWriter>,
     /// The number of batches packed since startup.
-    batches: AtomicU64,
-    batches_at_last_preallocation: AtomicU64,
+    pub(super) batches: AtomicU64,
+    pub(super) batches_at_last_preallocation: AtomicU64,
     /// Whether a preallocation is running.
     pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
@@ -281,7 +275,7 @@ impl Volume {
         }
     }
 
-    fn write_failed(&self, error: &WriteError) -> BlockError {
+    pub(super) fn write_failed(&self, error: &WriteError) -> BlockError {
         let (WriteError::Write(cause) | WriteError::Sync(cause)) = error;
         self.count_write_error(cause);
         match error {
@@ -522,40 +516,9 @@ impl Volume {
         self.packer.lock().current()
     }
 
-    /// Preallocates space for the next blocks while the disk is idle, if the disk benefits from it.
-    pub(super) fn preallocate(&self) {
-        let batches = self.batches.load(Ordering::Relaxed);
-        let is_idle = self.batches_at_last_preallocation.swap(batches, Ordering::Relaxed) == batches;
-        let min_free = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
-        let has_space = || {
-            self.config.space_limit.free().is_none_or(|free| free >= min_free)
-                && self.refresh().is_some_and(|(_, available)| available >= min_free)
-        };
-        if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
-            return;
-        }
-        let max_bytes = if batches < WARM_UP_LIMITS.0 { WARM_UP_LIMITS.1 } else { u64::MAX };
-        while self.health() == Health::Healthy && !self.queue.lock().is_busy() && has_space() {
-            match self.packer.lock().preallocate(&*self.disk, max_bytes) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return drop(self.write_failed(&error)),
-            }
-        }
-    }
-
     /// The position just after the last packed block.
     pub(super) fn end(&self) -> Location {
         Location { disk: self.id, place: self.packer.lock().end(), len: 0, fragment: None }
-    }
-
-    /// Truncates unused preallocated space at shutdown.
-    pub(super) fn close(&self) {
-        if self.health().accepts_deletions()
-            && let Err(error) = self.packer.lock().free_preallocated(&*self.disk)
-        {
-            tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
-        }
     }
 
     /// Makes sure that nothing is appended to a segment any more.
@@ -604,18 +567,5 @@ impl Volume {
                 }
             }
         }
-    }
-}
-
-/// Applies an event and logs any state change. Disk health is logged only here.
-fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
-    match monitor.apply(event) {
-        Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
-        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),
-        Some(Health::ReadOnly { .. }) if monitor.is_retiring => {
-            tracing::info!(disk = name, "data disk is being retired")
-        }
-        Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
-        None => {}
     }
 }

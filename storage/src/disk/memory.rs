@@ -21,9 +21,11 @@
 //! All randomness comes from the caller's seeds.
 
 mod model;
+#[cfg(test)]
+mod tests;
 
 use super::{Access, Disk, DiskFile, Entry, Space, create_with};
-use hayloft_common::config::MARKER;
+use hayloft_common::file::DISK_MARKER;
 use model::{Change, Inode, Node, SplitMix, State, UNBOUNDED, children, fault, not_found, parent};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
@@ -528,7 +530,7 @@ impl DiskFile for MemoryFile {
             return Err(fault(ErrorKind::Other, "bad sector"));
         }
         buf[..len].copy_from_slice(&rest[..len]);
-        if state.current.get(MARKER) != Some(&Node::File(self.inode)) {
+        if state.current.get(DISK_MARKER) != Some(&Node::File(self.inode)) {
             state.read_bytes += len as u64;
         }
         Ok(len)
@@ -574,34 +576,5 @@ impl DiskFile for MemoryFile {
         inode.current.resize(len as usize, 0);
         inode.pending.push(Change::Truncate(len as usize));
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wipe_empties_the_disk_but_open_handles_stay_usable() {
-        let disk = MemoryDisk::new("d");
-        let file = disk.create("f").unwrap();
-        file.write_at(b"abc", 0).unwrap();
-        disk.wipe();
-        assert!(disk.files().is_empty() && disk.open("f", Access::Read).is_err());
-        assert_eq!(file.len().unwrap(), 3);
-        disk.crash(1);
-        assert!(disk.files().is_empty() && disk.exists("").unwrap());
-    }
-
-    #[test]
-    fn unplugged_disk_fails_all_operations() {
-        let disk = MemoryDisk::new("d");
-        let file = disk.create("f").unwrap();
-        disk.unplug();
-        assert!(file.write_at(b"a", 0).is_err() && file.sync().is_err() && disk.list("").is_err());
-        disk.crash(1);
-        assert!(disk.create("g").is_err());
-        disk.plug_in();
-        assert!(disk.create("g").is_ok() && file.len().is_err());
     }
 }

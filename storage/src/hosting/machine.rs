@@ -168,6 +168,7 @@ impl Machine {
                 copies: layout.newest().parameters.replication_factor,
                 has_remote_peers: !Role::are_disks_of_one_machine(roles.values())
                     && roles.keys().any(|id| nodes.values().all(|local| local.node.id != *id)),
+                is_removed: node_state == ClusterState::Removed,
                 is_safe_to_wipe: progress == LeaveProgress::SafeToWipe,
                 disks: own.iter().map(|disk| disk.path.clone()).collect(),
                 retired_disks: node.blocks.store.retired_disks(),

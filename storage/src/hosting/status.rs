@@ -50,7 +50,9 @@ pub struct LocalNode {
     pub copies: usize,
     /// Whether that layout has nodes of other machines.
     pub has_remote_peers: bool,
-    /// Whether the cluster has removed it, and no longer needs its data.
+    /// Whether the cluster has removed it.
+    pub is_removed: bool,
+    /// Whether the other nodes have confirmed that they hold its data.
     pub is_safe_to_wipe: bool,
     /// The paths of its entries in [`HostStatus::disks`].
     pub disks: Vec<String>,

@@ -9,6 +9,8 @@ pub use hayloft_common::id::Identity;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
+/// The node's key, in its metadata directory.
+pub(crate) const IDENTITY_FILE: &str = "node_key.pem";
 /// The keyspace format version that this release writes. Version 1 is the first.
 pub const FORMAT: u16 = 1;
 pub(crate) const RECORD_KEY: &[u8] = b"format";

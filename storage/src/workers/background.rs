@@ -1,10 +1,10 @@
 //! The state that the background workers share with each other and with the request handlers that trigger them.
 
 use super::Settings;
-use super::disks::drain::DrainStatus;
 use super::error::WorkerError;
 use super::state::block_state::BlockWork;
 use super::state::clock_monitor::ClockMonitor;
+use super::state::drain_status::DrainStatus;
 use super::state::findings::Verification;
 use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;

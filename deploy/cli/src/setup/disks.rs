@@ -10,8 +10,9 @@ use super::services;
 use super::users::User;
 use crate::ctl::round_down_to_three_digits;
 use crate::instance::Instance;
+use hayloft_common::config::StorageConfig;
 use hayloft_common::config::size::human_size;
-use hayloft_common::config::{MARKER, StorageConfig};
+use hayloft_common::file::DISK_MARKER;
 use hayloft_common::file::{chown_advice, list_own};
 use hayloft_storage::adoption::UsedDisk;
 use hayloft_storage::disk::Backing;
@@ -234,7 +235,7 @@ pub(super) fn check_added(
             ));
         }
     }
-    check_directory(&added, paths, dir.join(MARKER).exists())?;
+    check_directory(&added, paths, dir.join(DISK_MARKER).exists())?;
     Ok((free_bytes(&added.existing)?, warning))
 }
 

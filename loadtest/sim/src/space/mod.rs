@@ -105,7 +105,13 @@ async fn fill_and_free(
     let deadline = world.log.now() + world.knobs.convergence_timeout();
     for kind in KINDS {
         while !client.write(kind).await? {
-            ensure!(world.log.now() < deadline, "deleting and releasing made no space for {kind:?}");
+            if world.log.now() >= deadline {
+                // Runs that keep tombstones and take a point every few seconds can outgrow a megabyte of space.
+                let is_expected = !takes_points && world.knobs.keeps_tombstones() && nodes.are_full_of_metadata();
+                ensure!(is_expected, "deleting and releasing made no space for {kind:?}: {nodes}");
+                ctx.tally("space: full of metadata");
+                return Ok(());
+            }
             client.delete_doubtful_items().await?;
             sleep(3 * POLL_INTERVAL).await;
         }

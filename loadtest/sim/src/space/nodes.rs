@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,8 @@ struct Bound {
     bytes: u64,
     /// The largest segment that a compaction may copy. Segments that were written before the disks were shared can be large.
     segment: u64,
+    /// The size at which the metadata alone has taken the space for new data.
+    max_metadata: u64,
 }
 
 pub(super) struct Nodes {
@@ -116,7 +119,8 @@ impl Nodes {
             let store = &node.blocks.store;
             let segments = store.disks().into_iter().flat_map(|disk| store.segments(disk.disk).into_values());
             let segment = segments.map(|segment| segment.file_bytes).fold(SHARED_SEGMENT, u64::max);
-            self.bounds.insert(host, Bound { is_hidden, limit, bytes, segment });
+            let max_metadata = self.metadata(host) + free;
+self.bounds.insert(host, Bound { is_hidden, limit, bytes, segment, max_metadata });
         }
     }
 
@@ -155,6 +159,17 @@ impl Nodes {
         files + self.databases.lock().get(&host).copied().unwrap_or(0)
     }
 
+    /// The database and its mirrors.
+    fn metadata(&self, host: HostId) -> u64 {
+        let mirrors: u64 = self.world.disks(host).iter().map(mirror_bytes).sum();
+        mirrors + self.databases.lock().get(&host).copied().unwrap_or(0)
+    }
+
+    /// Whether deleting cannot help any node, because its metadata has grown by more than the space that it was given.
+    pub(super) fn are_full_of_metadata(&self) -> bool {
+        self.bounds.iter().all(|(host, bound)| self.metadata(*host) > bound.max_metadata)
+    }
+
     fn set_limit(&self, host: HostId, limit: Option<u64>) {
         if let Some(background) = self.world.background(host) {
             apply_limit(background.node.blocks.store.space_limit(), limit, std::slice::from_ref(&background));
@@ -164,7 +179,7 @@ impl Nodes {
     /// Applies the limits every second, as the daemon does, until a node exceeds its bound by more than the stated margin.
     pub(super) async fn watch(&self) -> anyhow::Error {
         loop {
-            for (&host, &Bound { is_hidden, limit, bytes, segment }) in &self.bounds {
+            for (&host, &Bound { is_hidden, limit, bytes, segment, .. }) in &self.bounds {
                 self.set_limit(host, limit);
                 if is_hidden {
                     self.reopen_engine(host);
@@ -214,6 +229,18 @@ impl Nodes {
             self.reopen_engine(host);
             self.set_limit(host, None);
         }
+    }
+}
+
+/// What uses each node's space.
+impl fmt::Display for Nodes {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (&host, bound) in &self.bounds {
+            let live = self.world.node(host).map_or(0, |node| node.blocks.store.live_bytes());
+            let (name, used, metadata) = (self.world.name(host), self.used(host), self.metadata(host));
+            write!(out, "[{name}: {used} of {} bytes; live blocks {live}, metadata {metadata}]", bound.bytes)?;
+        }
+        Ok(())
     }
 }
 

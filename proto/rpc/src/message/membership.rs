@@ -89,7 +89,7 @@ pub struct Notices {
     /// The digest of the replier's roster, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<Hash>,
-    /// Present if the replier's roster requires signatures.
+    /// Present if the replier's roster requires signatures. Never present without the field before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<LayoutNotice>,
 }
@@ -157,7 +157,7 @@ pub struct Inventory {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadStatus {}
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct NodeStatus {
     pub info: PeerInfo,
     pub epoch: u64,
@@ -165,11 +165,25 @@ pub struct NodeStatus {
     /// Bytes on the metadata file system: available, total.
     pub metadata: (u64, u64),
     pub disks: Vec<DiskStatus>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub to_fetch: Option<ToFetch>,
     /// The paths of retired disks that are still mounted.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub retired_disks: Vec<String>,
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for NodeStatus {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { info, epoch, uptime_secs, metadata, disks, to_fetch, retired_disks } = self;
+        if !retired_disks.is_empty() {
+            (info, epoch, uptime_secs, metadata, disks, to_fetch, retired_disks).serialize(serializer)
+        } else if to_fetch.is_some() {
+            (info, epoch, uptime_secs, metadata, disks, to_fetch).serialize(serializer)
+        } else {
+            (info, epoch, uptime_secs, metadata, disks).serialize(serializer)
+        }
+    }
 }
 
 /// Blocks that a node still has to fetch.
@@ -194,7 +208,31 @@ pub struct DiskStatus {
     pub health: String,
     pub healthy: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub detail: Option<crate::resources::DiskDetail>,
+    pub detail: Option<DiskDetail>,
+}
+
+/// The use and the history of a data disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskDetail {
+    /// The ID in its marker file; `null` if the node has never seen a disk there.
+    pub id: Option<String>,
+    /// Its blocks, and the recovery points that no other disk of the node has. This is what a retirement has left to move.
+    pub used_bytes: u64,
+    /// Failed reads and writes and corrupt blocks since the node began to use it, also those that were repaired.
+    pub errors: u64,
+    pub last_error: Option<String>,
+    /// When a scrub last finished reading it, in milliseconds since the Unix epoch.
+    pub last_scrub_ms: Option<u64>,
+    /// Whether it cannot be read now. It may still have its data.
+    pub is_offline: bool,
+    /// False for a disk that holds data, but is missing from `data_dir`.
+    pub is_listed: bool,
+    pub is_retiring: bool,
+    /// The estimated time until its data has moved to the other disks.
+    pub secs_left: Option<u64>,
+    /// Why its data cannot move now.
+    pub obstacle: Option<String>,
 }
 
 /// Asks for everything that the cluster's health is computed from. Nodes before 0.3 only answer [`ReadStatus`].

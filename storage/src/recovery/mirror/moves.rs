@@ -49,7 +49,8 @@ impl Mirror {
         let import = move || {
             let results =
                 targets.iter().map(|target| target.import_points(&source, &points, || env.random_u64()));
-            results.filter_map(Result::err).last()
+            // One target that fails must not keep the points from the others.
+            results.filter_map(Result::err).reduce(|_, later| later)
         };
         let error = self.node.env.run_blocking(import).await.map_err(|_| MetaError::Closed)?;
         if self.inner.lock().points_only_on(disk).is_empty() {

@@ -1,13 +1,14 @@
 //! Checks the data disks every few seconds: updates their health and their records, triggers preallocation, and reopens disks that are back.
 
-use crate::blocks::{DiskRecords, ReturnedDisk};
+use crate::blocks::ReturnedDisk;
 use crate::data_disks::{self, EngineIndex};
 use crate::meta::{Identity, MetaError};
 use crate::node::Node;
 use crate::recovery;
 use crate::rounds::BLOCK_SCAN;
+use crate::workers::Background;
 use crate::workers::disks::missing_disk;
-use crate::workers::{Background, WorkerError};
+use crate::workers::support::disk_records::try_save_records;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub fn watch(background: &Arc<Background>) {
             if let Err(error) = node.blocks.store.refresh().await {
                 tracing::warn!(%error, "cannot check the data disks");
             }
-            let mut saved = background.saved_disks.lock().await;
+            let saved = background.saved_disks.lock().await;
             if node.blocks.store.has_missing_disk() {
                 reopen_missing_disks(&background).await;
             }
@@ -33,33 +34,13 @@ pub fn watch(background: &Arc<Background>) {
                 // `run_blocking` fails only during shutdown.
                 let _ = node.env.run_blocking(move || store.forget_removed_disks()).await;
             }
-            if let Err(error) = save_records(node, &mut saved, node.blocks.store.records()).await {
-                tracing::debug!(%error, "cannot store the record of the data disks; retrying");
-            }
             drop(saved);
+            try_save_records(&background).await;
             node.blocks.store.quarantine_worn_disks();
             node.blocks.store.preallocate();
             tokio::time::sleep(INTERVAL).await;
         }
     });
-}
-
-/// Stores the record of the disks if it has changed. `saved` is [`Background::saved_disks`].
-pub(crate) async fn save_records(
-    node: &Node,
-    saved: &mut Option<DiskRecords>,
-    records: DiskRecords,
-) -> Result<(), WorkerError> {
-    if saved.as_ref() == Some(&records) {
-        return Ok(());
-    }
-    if node.rows.metadata_space.is_exhausted() {
-        return Err(WorkerError::Other("the disk of metadata_dir is full".into()));
-    }
-    let changed = records.clone();
-    node.rows.blocking(move |rows| Ok(data_disks::save_records(&*rows.engine, &changed)?)).await?;
-    *saved = Some(records);
-    Ok(())
 }
 
 /// Returns whether any disk was reopened. One with a newer mirror stays offline, so that the next start can restore it. Blocks its thread.

@@ -8,12 +8,13 @@
 //!
 //! Nothing is deleted from the disk, and the index alone says what is left. A pass that fails or is interrupted therefore just begins again.
 
-use super::disk_monitor;
-use super::rebalance::read_page;
+use super::copy_pages::read_page;
 use crate::blocks::{BlockError, DiskId, DiskUse, Location};
 use crate::meta::Space;
 use crate::node::Node;
+use crate::workers::state::drain_status::DrainStatus;
 use crate::workers::support::block_copies::{Moved, queue_for_resync, relocate, wait_for_puts};
+use crate::workers::support::disk_records::save_records;
 use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Report, WorkerError};
@@ -34,27 +35,6 @@ const PARALLEL_FILES: usize = 8;
 const RETRY: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_hours(1) };
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const NO_SPACE: &str = "the other disks are full or offline";
-
-/// What operators see of a drain.
-#[derive(Clone, Debug)]
-pub(crate) struct DrainStatus {
-    /// When the present pass began (monotonic clock), and the bytes that were left then.
-    began: (Duration, u64),
-    /// Why the last pass failed.
-    pub(crate) obstacle: Option<String>,
-}
-
-impl DrainStatus {
-    /// The time for the remaining bytes, at the rate of the present pass.
-    pub(crate) fn time_left(&self, now: Duration, bytes_left: u64) -> Option<Duration> {
-        let moved =
-            self.began.1.checked_sub(bytes_left).filter(|moved| *moved > 0 && self.obstacle.is_none())?;
-        Duration::try_from_secs_f64(
-            now.saturating_sub(self.began.0).as_secs_f64() * bytes_left as f64 / moved as f64,
-        )
-        .ok()
-    }
-}
 
 enum Phase {
     /// No pass runs before this time.
@@ -280,7 +260,7 @@ async fn finish(background: &Arc<Background>, disk: DiskId) -> Result<Phase, Wor
         // The record comes first, because the disk may be unplugged as soon as it is closed.
         let mut records = store.records();
         records.disks.entry(disk).or_default().is_released = true;
-        disk_monitor::save_records(node, &mut saved, records).await?;
+        save_records(node, &mut saved, records).await?;
         store.release(disk);
         tracing::info!(%disk, "a data disk is retired, and safe to remove");
     }

@@ -9,8 +9,9 @@
 
 pub mod checkpoint;
 pub mod compaction;
+mod copy_pages;
 pub mod disk_monitor;
-pub(crate) mod drain;
+mod drain;
 mod erasure;
 pub mod metadata_compaction;
 pub mod metadata_mirror;

@@ -4,14 +4,13 @@
 //! Each block is copied durably, its index entry is updated by compare-and-set under the block's lock, and the old copy is freed. A
 //! round walks the index in hash order and resumes after a restart.
 
+use super::copy_pages::read_page;
 use super::drain::Drain;
 use crate::blocks::{DiskId, Location};
-use crate::data_disks::{COPY_SPACES, decode_copy};
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::Space;
 use crate::node::Node;
 use crate::rounds::Round;
 use crate::workers::support::block_copies::{Moved, relocate};
-use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -21,9 +20,6 @@ use std::time::Duration;
 
 pub const NAME: &str = "rebalance";
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The most index entries examined, and blocks moved, in one step.
-const PAGE: u64 = 8192;
-const MAX_MOVES: usize = 256;
 const PARALLEL: usize = 16;
 /// The delay after a round in which some blocks could not be moved.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
@@ -127,41 +123,4 @@ fn disk_weights(node: &Node) -> BTreeMap<DiskId, u64> {
     let total: u128 = disks.iter().map(|disk| u128::from(weight(disk))).sum();
     let share = |disk: &crate::blocks::DiskUse| (u128::from(weight(disk)) * 100 / total.max(1)) as u64;
     disks.iter().filter(|disk| disk.readable).map(|disk| (disk.disk, share(disk))).collect()
-}
-
-pub(super) struct Page {
-    pub(super) copies: Vec<(Hash, Location)>,
-    pub(super) next: Option<Vec<u8>>,
-    examined: u64,
-}
-
-/// Reads the indexed and retained copies from the key `from` on, and returns the selected ones.
-pub(super) async fn read_page(
-    node: &Arc<Node>,
-    from: Vec<u8>,
-    is_selected: impl Fn(&Node, &Hash, &Location) -> bool + Send + 'static,
-) -> Result<Page, WorkerError> {
-    read_blocking(node, move |node| {
-        let mut page = Page { copies: Vec::new(), next: None, examined: 0 };
-        let view = node.rows.engine.snapshot();
-        // The keys of both keyspaces begin with the hash, so one cursor serves both.
-        for space in COPY_SPACES {
-            let range = KeyRange { from: from.clone(), to: page.next.clone() };
-            let (max_examined, max_moves) = (page.examined + PAGE, page.copies.len() + MAX_MOVES);
-            view.scan(space, &range, Direction::Forward, &mut |key, value| {
-                if page.examined >= max_examined || page.copies.len() >= max_moves {
-                    page.next = Some(key.to_vec());
-                    return Step::Stop;
-                }
-                page.examined += 1;
-                page.copies.extend(
-                    decode_copy(space, key, value)
-                        .filter(|(block, location)| is_selected(node, block, location)),
-                );
-                Step::Next
-            })?;
-        }
-        Ok(page)
-    })
-    .await
 }

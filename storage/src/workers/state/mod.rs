@@ -3,6 +3,7 @@
 pub(super) mod block_state;
 pub(super) mod clock_monitor;
 pub(super) mod comparisons;
+pub(super) mod drain_status;
 pub(super) mod findings;
 pub(super) mod host_state;
 pub(super) mod resync_progress;

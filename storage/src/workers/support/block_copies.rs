@@ -7,6 +7,7 @@
 //! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes.
 
 use super::block_fragments;
+use super::disk_records::try_save_records;
 use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose, RetainedCopy};
 use crate::budget::Priority;
 use crate::commit::Job;
@@ -422,6 +423,7 @@ async fn discard_locked(
 ) -> Result<(), WorkerError> {
     let node = &background.node;
     node.blocks.store.record_corruption(location.disk, cause);
+    try_save_records(background).await;
     let (commit, remove) = (&node.rows.plane()?.commit, Job::relocate(block, location.encode().into(), None));
     if node.blocks.locate(block).await?.as_ref() == Some(location) {
         tracing::warn!(%block, error = %cause, "this node's copy of a block is lost; fetching it from another node");

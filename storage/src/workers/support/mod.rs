@@ -2,5 +2,6 @@
 
 pub(crate) mod block_copies;
 mod block_fragments;
+pub(crate) mod disk_records;
 pub mod pull;
 pub(super) mod scan_batch;

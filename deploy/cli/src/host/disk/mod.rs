@@ -10,8 +10,9 @@ use crate::setup::new_disk::{NewDisk, enrol_node};
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use hayloft_common::boxed;
+use hayloft_common::config::DataDir;
 use hayloft_common::config::size::human_size;
-use hayloft_common::config::{DataDir, MARKER};
+use hayloft_common::file::DISK_MARKER;
 use hayloft_common::text::shell_word;
 use hayloft_storage::adoption::UsedDisk;
 use machine::{Known, Machine};
@@ -125,10 +126,14 @@ async fn retire(machine: &mut Machine<'_>, old: &Old) -> anyhow::Result<u8> {
     let (number, mut dirs) = (known.number, machine.dirs());
     if !dirs.iter().any(|dir| dir.node == number && dir.path != known.path && !dir.read_only) {
         let node = machine.node(number)?;
-        ensure!(node.is_safe_to_wipe && machine.status.nodes[0].number != number, only_disk(machine, &known));
+        ensure!(node.is_removed && machine.status.nodes[0].number != number, only_disk(machine, &known));
+        let erasing =
+            if node.is_safe_to_wipe { "" } else { " Erase it only after `hayloft verify` has passed." };
         dirs.retain(|dir| dir.node != number);
         machine.change(dirs, Vec::new()).await?;
-        machine.notes.push(format!("{} is no longer used, and safe to remove.", known.path.display()));
+        machine
+            .notes
+            .push(format!("{} is no longer used, and safe to remove.{erasing}", known.path.display()));
         return Ok(number);
     }
     check_fit(machine, &known, 0)?;
@@ -140,7 +145,7 @@ async fn replace(machine: &mut Machine<'_>, old: &Old, new: &Path) -> anyhow::Re
     let known = find_old(machine, old)?;
     if machine.known(new).is_some_and(|other| other.path == known.path) {
         ensure!(
-            old.lost && !known.path.join(MARKER).exists(),
+            old.lost && !known.path.join(DISK_MARKER).exists(),
             "nothing was changed, because {} still has the old disk. Mount the new one elsewhere, and run `hayloft disk replace {} NEW`",
             known.path.display(),
             shell_word(&known.path)
@@ -155,27 +160,23 @@ async fn replace(machine: &mut Machine<'_>, old: &Old, new: &Path) -> anyhow::Re
         ));
         return Ok(known.number);
     }
-    match machine
-        .known(new)
-        .filter(|other| other.detail.as_ref().is_some_and(|detail| detail.is_listed && !detail.is_retiring))
-    {
+    let is_in_use =
+        |other: &Known| other.detail.as_ref().is_some_and(|detail| detail.is_listed && !detail.is_retiring);
+    if let Some(added) = machine.known(new).filter(is_in_use) {
         // An interrupted run has added it.
-        Some(added) => {
-            let name = &machine.node(added.number)?.name;
-            ensure!(
-                added.number == known.number,
-                "nothing was changed, because {} belongs to the node {name}",
-                added.path.display()
-            );
-        }
-        None => {
-            let new = machine.check_new(new)?;
-            check_fit(machine, &known, new.free_bytes)?;
-            new.create(machine.config())?;
-            machine.change(with_disk(machine.dirs(), &new, known.number), Vec::new()).await?;
-            machine.await_online(&new.path).await?;
-            machine.notes.push(format!("{} is in use.", new.path.display()));
-        }
+        let name = &machine.node(added.number)?.name;
+        ensure!(
+            added.number == known.number,
+            "nothing was changed, because {} belongs to the node {name}",
+            added.path.display()
+        );
+    } else {
+        let new = machine.check_new(new)?;
+        check_fit(machine, &known, new.free_bytes)?;
+        new.create(machine.config())?;
+        machine.change(with_disk(machine.dirs(), &new, known.number), Vec::new()).await?;
+        machine.await_online(&new.path).await?;
+        machine.notes.push(format!("{} is in use.", new.path.display()));
     }
     check_fit(machine, &known, 0).with_context(|| format!("{} is added, but too small", new.display()))?;
     begin_retirement(machine, &known, old.lost).await?;
@@ -210,7 +211,7 @@ fn only_disk(machine: &Machine<'_>, known: &Known) -> String {
     match nodes.iter().skip(1).find(|node| node.number == known.number) {
         Some(node) => format!(
             "nothing was changed, because {path} is the only disk of the node {name}. {replace}, or first move that node's data to the others: \
-             `hayloft layout remove {name}`, `hayloft layout apply --copies {copies}`, `hayloft layout wait`, `hayloft remove {name} --yes`",
+             `hayloft layout remove {name}`, `hayloft layout apply --copies {copies}`, `hayloft layout wait`, `hayloft remove {name} --yes`. Then repeat this command",
             name = node.name,
             copies = node.copies.min(nodes.len() - 1)
         ),
