@@ -106,8 +106,8 @@ async fn fill_and_free(
     for kind in KINDS {
         while !client.write(kind).await? {
             if world.log.now() >= deadline {
-                // Runs that keep tombstones and take a point every few seconds can outgrow a megabyte of space.
-                let is_expected = !takes_points && world.knobs.keeps_tombstones() && nodes.are_full_of_metadata();
+                // Tombstones and promises can outlive the run. With a point every few seconds, their mirrors can outgrow a megabyte.
+                let is_expected = !takes_points && nodes.are_full_of_metadata();
                 ensure!(is_expected, "deleting and releasing made no space for {kind:?}: {nodes}");
                 ctx.tally("space: full of metadata");
                 return Ok(());

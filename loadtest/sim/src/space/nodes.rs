@@ -120,7 +120,7 @@ impl Nodes {
             let segments = store.disks().into_iter().flat_map(|disk| store.segments(disk.disk).into_values());
             let segment = segments.map(|segment| segment.file_bytes).fold(SHARED_SEGMENT, u64::max);
             let max_metadata = self.metadata(host) + free;
-self.bounds.insert(host, Bound { is_hidden, limit, bytes, segment, max_metadata });
+            self.bounds.insert(host, Bound { is_hidden, limit, bytes, segment, max_metadata });
         }
     }
 
@@ -238,7 +238,11 @@ impl fmt::Display for Nodes {
         for (&host, bound) in &self.bounds {
             let live = self.world.node(host).map_or(0, |node| node.blocks.store.live_bytes());
             let (name, used, metadata) = (self.world.name(host), self.used(host), self.metadata(host));
-            write!(out, "[{name}: {used} of {} bytes; live blocks {live}, metadata {metadata}]", bound.bytes)?;
+            write!(
+                out,
+                "[{name}: {used} of {} bytes; live blocks {live}, metadata {metadata}]",
+                bound.bytes
+            )?;
         }
         Ok(())
     }
