@@ -95,6 +95,28 @@ def test_a_swap_for_a_larger_disk_keeps_deleted_photos_and_adds_space(mount: Mou
     wait_for(lambda: is_healthy(server))
 
 
+def swap_mounts(first: pathlib.Path, second: pathlib.Path) -> None:
+    spare = first.with_name("spare")
+    spare.mkdir(exist_ok=True)
+    for source, target in (first, spare), (second, first), (spare, second):
+        subprocess.run(["mount", "--bind", source, target], check=True)
+        subprocess.run(["umount", source], check=True)
+
+
+def test_a_retirement_follows_its_disk_to_another_mount_point(mount: Mount, new_server: NewServer) -> None:
+    server, old, new = new_server(), mount("old", 200), mount("new", 200)
+    server.options += [f"--data={old}"]
+    photos = upload(server.start(**DECLARED).ready(), 6)
+    server.run("disk", "replace", str(old), str(new))
+    server.stop()
+    swap_mounts(old, new)
+    for command in ("list",), ("add", str(old)), ("list",):
+        server.start(**DECLARED).ready().run("disk", *command)
+        await_retired(server, new)
+        assert list(disks(server)) == [str(old)] and has(server, photos)
+        server.stop()
+
+
 def test_a_forgotten_disk_is_named_and_blocks_a_purge_until_it_is_given_up(
     new_server: NewServer, tmp_path: pathlib.Path
 ) -> None:
@@ -125,9 +147,7 @@ def test_a_forgotten_disk_is_named_and_blocks_a_purge_until_it_is_given_up(
     assert list(disks(server)) == [str(first)]
 
 
-def test_a_redundant_server_grows_shrinks_and_finds_swapped_disks(
-    mount: Mount, new_server: NewServer, tmp_path: pathlib.Path
-) -> None:
+def test_a_redundant_server_grows_shrinks_and_finds_swapped_disks(mount: Mount, new_server: NewServer) -> None:
     server, paths = new_server(), [mount(f"disk{number}", 200) for number in range(1, 5)]
     server.options += ["--redundant", *(f"--data={disk}" for disk in paths[:3])]
     photos = upload(server.start(**DECLARED).ready(), 12)
@@ -139,11 +159,7 @@ def test_a_redundant_server_grows_shrinks_and_finds_swapped_disks(
     assert server.daemons() == daemons and disks(server)[str(paths[3])]["usedBytes"] > 0
 
     server.stop()
-    spare = tmp_path / "spare"
-    spare.mkdir()
-    for source, target in (paths[0], spare), (paths[3], paths[0]), (spare, paths[3]):
-        subprocess.run(["mount", "--bind", source, target], check=True)
-        subprocess.run(["umount", source], check=True)
+    swap_mounts(paths[0], paths[3])
     server.start(**DECLARED).ready()
     wait_for(lambda: is_healthy(server))
     assert has(server, photos)
@@ -154,6 +170,7 @@ def test_a_redundant_server_grows_shrinks_and_finds_swapped_disks(
     server.options.remove(f"--data={paths[1]}")
     wait_for(lambda: json.loads(server.run("--json", "disk", "list"))["nodes"][1]["isRemoved"])
     assert "safe to remove" in server.run("disk", "retire", str(paths[1]))
+    assert "Name an empty directory" in server.run("disk", "add", str(paths[1]), code=1)
     subprocess.run(["umount", paths[1]], check=True)
     wait_for(lambda: is_healthy(server))
     assert has(server, photos)

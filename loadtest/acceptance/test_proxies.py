@@ -157,3 +157,22 @@ def test_slow_transfers_go_on_and_do_not_starve_others(tmp_path: pathlib.Path, m
             assert slow.aborted.value == 0 and slow.moved_bytes.value > 0
     finally:
         own.stop()
+
+
+def test_a_proxy_may_pause_reading_and_passes_its_health_check_at_the_limit(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = {"TRUSTED_PROXIES": "127.0.0.1", "LIMITS_BODY_TIMEOUT": "1s", "LIMITS_MAX_CONCURRENT_REQUESTS": "1"}
+    for name, value in settings.items():
+        monkeypatch.setenv(f"HAYLOFT_{name}", value)
+    own = Cluster(tmp_path, storage=1, zones=1, gateways=1, replication=1).start()
+    try:
+        s3, bucket, video = own.client(), own.s3["bucket"], os.urandom(24 << 20)
+        port = int(own.s3["endpoints"][0].rpartition(":")[2])
+        s3.put_object(Bucket=bucket, Key="video", Body=video)
+        body = s3.get_object(Bucket=bucket, Key="video")["Body"]
+        time.sleep(3)
+        assert [send(port, "GET", path, {})[0] for path in (f"/{bucket}/video", "/health/ready")] == [503, 200]
+        assert body.read() == video
+    finally:
+        own.stop()

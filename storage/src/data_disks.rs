@@ -135,11 +135,22 @@ fn open_store(
     config: BlockConfig,
     env: &Env,
 ) -> Result<BlockStore, DisksError> {
-    let (records, mut in_use, mut retired) = (load_records(engine)?, Vec::new(), Vec::new());
-    for disk in load_known_ids(engine, disks)? {
-        let marked = || blocks::owner(&*disk.disk).ok().flatten().map(|(_, id)| id);
+    let (mut records, mut in_use, mut retired) = (load_records(engine)?, Vec::new(), Vec::new());
+    let entries: Vec<_> =
+        disks.iter().map(|disk| (disk.disk.name(), disk.read_only, disk.capacity)).collect();
+    for mut disk in load_known_ids(engine, disks)? {
+        let marked = blocks::owner(&*disk.disk).ok().flatten().map(|(_, id)| id);
+        if let Some(record) = marked.and_then(|id| records.disks.get_mut(&id)) {
+            // A retirement follows its disk when mount points are swapped, or the move would reverse.
+            let is_swapped = disk.known_id.is_some_and(|known| Some(known) != marked);
+            let former = record.former_path.take().or_else(|| is_swapped.then(|| record.path.clone()));
+            let entry = entries.iter().find(|(path, ..)| Some(path) == former.as_ref());
+            if let Some((_, read_only, capacity)) = entry.filter(|entry| entry.1 != disk.read_only) {
+                (disk.read_only, disk.capacity, record.former_path) = (*read_only, *capacity, former);
+            }
+        }
         let is_released = |id| records.disks.get(&id).is_some_and(|record| record.is_released);
-        if disk.read_only && marked().or(disk.known_id).is_some_and(is_released) {
+        if disk.read_only && marked.or(disk.known_id).is_some_and(is_released) {
             retired.push(disk.disk);
         } else {
             in_use.push(disk);

@@ -13,6 +13,8 @@ use hayloft_proto_rpc::resources::DiskDetail;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
+pub use crate::workers::disks::drain::OTHER_DISKS_FULL;
+
 /// The file's name in `metadata_dir`. It holds JSON.
 pub const REQUEST_FILE: &str = "disk_request";
 

@@ -155,6 +155,8 @@ async fn a_bad_sector_costs_only_its_blocks_and_is_counted_across_restarts() {
     let detail = details(&single).await.remove("old").unwrap();
     assert!(detail.errors == 1 && detail.last_scrub_ms.is_some(), "{detail:?}");
 
+    single.background().recovery.enable().await.unwrap();
+    let points = single.background().recovery.point_ids();
     change(&mut single, vec![retiring(&old), memory(&new)], &[]).await;
     sleep(MINUTE).await;
     single.crash(0).await;
@@ -169,6 +171,9 @@ async fn a_bad_sector_costs_only_its_blocks_and_is_counted_across_restarts() {
         (single.node().blocks.store.retired_disks(), unreadable(&single).await),
         (vec!["old".into()], lost)
     );
+    single.crash(1).await;
+    sleep(MINUTE).await;
+    assert!(!points.is_empty() && single.background().recovery.point_ids().starts_with(&points));
 }
 
 #[tokio::test(start_paused = true)]

@@ -219,7 +219,7 @@ pub struct LimitsConfig {
     /// The time limit for receiving a request's headers, from its first byte (or from the start of the connection).
     #[serde(deserialize_with = "de_duration")]
     pub header_timeout: Duration,
-    /// The longest wait between two chunks of a request body.
+    /// The longest wait for a client to send or read the next part of a body.
     #[serde(deserialize_with = "de_duration")]
     pub body_timeout: Duration,
     /// An idle connection is closed after this long.
@@ -455,6 +455,16 @@ impl GatewayConfig {
     }
 }
 
+/// Whether a browser can send an `Origin` header that matches `pattern`.
+fn can_match_origin(pattern: &str) -> bool {
+    let Some((scheme, host)) = pattern.split_once("://") else {
+        return pattern.contains('*') || pattern == "null";
+    };
+    let has_default_port =
+        matches!((scheme, host.rsplit_once(':')), ("http", Some((_, "80"))) | ("https", Some((_, "443"))));
+    !(has_default_port || host.contains(['/', ' ']) || pattern.contains(char::is_uppercase))
+}
+
 fn check_region(check: &mut Check<'_>, key: &str, region: &str) {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !(1..=64).contains(&region.len()) || !region.bytes().all(is_allowed) {
@@ -521,7 +531,14 @@ impl File for GatewayConfig {
     fn warnings(&self) -> Vec<String> {
         let weak = self.admin.admin_token().filter(|token| token.is_guessable(crate::guesses::STRONG_LENGTH));
         let text = "The admin token is weak, and could be guessed. Use at least 32 random characters, such as from `openssl rand -hex 32`.";
-        weak.map(|_| text.to_owned()).into_iter().collect()
+        let mistyped = self.s3_api.cors_allow_origins.iter().filter(|origin| !can_match_origin(origin));
+        let mistyped = mistyped.map(|origin| {
+            format!(
+                "The CORS origin {origin:?} matches no web page. Write it as browsers send it, such as https://example.org: in lower case, \
+                 without a path or a default port. Separate several by commas."
+            )
+        });
+        weak.map(|_| text.to_owned()).into_iter().chain(mistyped).collect()
     }
 
     fn validate_and_resolve(&mut self, check: &mut Check<'_>) {

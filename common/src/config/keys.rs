@@ -14,7 +14,8 @@ use toml::de::{DeTable, DeValue, Deserializer};
 
 const REPLICATION_HINT: &str = "it is part of the layout; set it with `hayloft layout config --copies N`";
 /// Keys that people expect, mostly from Garage's file, and what to do instead.
-const HINTS: [(&str, &str); 10] = [
+const HINTS: [(&str, &str); 11] = [
+    ("trusted_proxies", "it belongs at the top of gateway.toml, before the first section"),
     ("replication_factor", REPLICATION_HINT),
     ("replication_mode", REPLICATION_HINT),
     ("db_engine", "Hayloft has only one metadata engine; remove the key"),

@@ -127,6 +127,11 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, reason: Refusal) -> Response<ResponseBody> {
-        self.s3.refuse(request, info, reason)
+        // A load balancer drops a gateway that fails its check, so one client at the limit would lock out all others.
+        match route(request).filter(|_| reason == Refusal::Overloaded) {
+            Some(Route::GatewayLive) => liveness(),
+            Some(Route::GatewayReady) => self.monitor.readiness(),
+            _ => self.s3.refuse(request, info, reason),
+        }
     }
 }

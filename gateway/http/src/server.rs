@@ -40,6 +40,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::field::Empty;
 
+/// A proxy takes megabytes of a response at once, and then nothing until its client has read them. At 32 kbit/s, that takes 20 times the
+/// default stall timeout.
+const PROXY_STALL_FACTOR: u32 = 20;
+
 /// The header that identifies a request in responses and logs.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
@@ -304,7 +308,8 @@ async fn serve_connection(
     };
     let activity = admission.activity.clone();
     let closing = activity.closing.clone();
-    let (idle, head, stall) = (config.idle_timeout, config.header_timeout, config.stall_timeout);
+    let factor = if proxies::is_trusted_proxy(&config.proxies, &peer) { PROXY_STALL_FACTOR } else { 1 };
+    let (idle, head, stall) = (config.idle_timeout, config.header_timeout, factor * config.stall_timeout);
     let io = ConnectionIo::new(stream, Arc::clone(&activity), Limits { idle, head, stall });
     let builder = connection_builder(&shared.env, config);
     let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIMEOUT;

@@ -12,6 +12,9 @@ pub(crate) struct DiskRecord {
     pub(crate) last_error: Option<String>,
     pub(crate) last_scrub_ms: Option<u64>,
     pub(crate) is_released: bool,
+    /// The entry of `data_dir` that says whether it is read-only, if it has taken the mount point of a disk whose entry says otherwise.
+    #[serde(default)]
+    pub(crate) former_path: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,10 @@ impl BlockStore {
     /// longer listed. Blocks its thread.
     pub(crate) fn reconfigure(&self, configs: &[DiskConfig]) -> Result<(), OpenError> {
         let is_listed = |path: &str| configs.iter().any(|config| is_same_path(&config.disk.name(), path));
+        // `hayloft disk` writes each entry for the disk that is mounted there now.
+        for record in self.0.inventory.lock().records.disks.values_mut() {
+            record.former_path = None;
+        }
         self.0.disks.write().absent.retain(|absent| is_listed(&absent.path));
         for config in configs {
             let path = config.disk.name();

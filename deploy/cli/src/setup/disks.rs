@@ -229,7 +229,7 @@ pub(super) fn check_added(
             && (other.device == added.device || other.backing.overlaps(&added.backing))
         {
             warning.get_or_insert(format!(
-                "{} is on the same disk or pool as {}. Check that the new disk is mounted there",
+                "{} is on the same disk or pool as {}. If the new disk is not mounted there, retire this directory before you mount it, or the mount hides its data",
                 dir.display(),
                 other.dir.display()
             ));

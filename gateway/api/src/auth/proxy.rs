@@ -53,13 +53,15 @@ impl ProxyChange {
     /// Logs each kind once per process. The client may never see the error: the response to HEAD has no body.
     pub(super) fn log(self) {
         static LOGGED: [Once; 2] = [Once::new(), Once::new()];
-        LOGGED[self as usize].call_once(|| tracing::warn!("A request was refused. {self}"));
+        LOGGED[self as usize]
+            .call_once(|| tracing::warn!("a reverse proxy has invalidated a signature. {self}"));
     }
 }
 
 /// Advice for a wrong signature on a request that has passed a proxy. The original host or path cannot be recovered.
 pub const MISMATCH_ADVICE: &str = "The request came through a proxy, which must not change its host or path. In nginx, set \
-    `proxy_set_header Host $http_host`, and give `proxy_pass` no path. In Traefik, set `http.sanitizePath=false` on the entry point.";
+    both Host and X-Forwarded-Host to `$http_host`, and give `proxy_pass` no path. In Traefik, set `http.sanitizePath=false` on the entry \
+    point. If the proxy removes a path prefix, set `s3_api.public_url`.";
 
 /// The setting that keeps a proxy from removing a signed header, as a sentence with a leading space.
 pub(super) fn advice_for_missing(header: &str) -> &'static str {

@@ -4,7 +4,7 @@
 //!
 //! 1. Read the segments in order, and move their live blocks. The next batch is read while the last one is written.
 //! 2. Walk the index for what remains: large blocks, and those behind a bad sector. Repeat until a walk finds nothing.
-//! 3. Copy the recovery points. A retiring disk is then closed.
+//! 3. Copy the recovery points, also if some blocks are left. An empty retiring disk is then closed.
 //!
 //! Nothing is deleted from the disk, and the index alone says what is left. A pass that fails or is interrupted therefore just begins again.
 
@@ -34,7 +34,8 @@ const BATCH_IN_USE: (u64, usize) = (4 << 20, 32);
 const PARALLEL_FILES: usize = 8;
 const RETRY: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_hours(1) };
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const NO_SPACE: &str = "the other disks are full or offline";
+/// The obstacle of a drain that lacks space.
+pub const OTHER_DISKS_FULL: &str = "the other disks are full or offline";
 
 enum Phase {
     /// No pass runs before this time.
@@ -150,7 +151,7 @@ async fn advance(
     let (node, store) = (&background.node, &background.node.blocks.store);
     match phase {
         Phase::Waiting(_) if store.indexed_bytes(disk) > 0 && store.preferred(&Hash::default()).is_none() => {
-            Err(WorkerError::Other(NO_SPACE.into()))
+            Err(WorkerError::Other(OTHER_DISKS_FULL.into()))
         }
         Phase::Waiting(_) => Ok(Phase::Segments { read: Vec::new(), next: (0, 0) }),
         Phase::Segments { read, next } => {
@@ -169,15 +170,18 @@ async fn advance(
             let more = move_all(background, page.copies, PARALLEL_FILES, report).await?;
             (failures.unreadable, failures.other) =
                 (failures.unreadable + more.unreadable, failures.other.or(more.other));
-            match (page.next, failures) {
-                (Some(from), failures) => Ok(Phase::Index { from, has_found, failures }),
-                (None, Failures { other: Some(error), .. }) => Err(error),
+            let error = match (page.next, failures) {
+                (Some(from), failures) => return Ok(Phase::Index { from, has_found, failures }),
+                (None, Failures { other: Some(error), .. }) => error,
                 (None, Failures { unreadable: count @ 1.., .. }) => {
-                    Err(WorkerError::Other(format!("blocks that cannot be read: {count}")))
+                    WorkerError::Other(format!("blocks that cannot be read: {count}"))
                 }
-                (None, _) if has_found => begin_walk(node).await,
-                (None, _) => Ok(Phase::Points),
-            }
+                (None, _) if has_found => return begin_walk(node).await,
+                (None, _) => return Ok(Phase::Points),
+            };
+            // The operator may give up the disk now, which must cost only what cannot be read.
+            copy_points(background, disk).await?;
+            Err(error)
         }
         Phase::Points => finish(background, disk).await,
         Phase::Done => Ok(Phase::Done),
@@ -234,7 +238,12 @@ async fn move_all(
     if !unreadable.is_empty() {
         queue_for_resync(background, unreadable).await?;
     }
-    if is_full { Err(WorkerError::Other(NO_SPACE.into())) } else { Ok(failures) }
+    if is_full { Err(WorkerError::Other(OTHER_DISKS_FULL.into())) } else { Ok(failures) }
+}
+
+async fn copy_points(background: &Background, disk: DiskId) -> Result<(), WorkerError> {
+    let moved = background.recovery.move_from(disk).await;
+    moved.map_err(|error| WorkerError::Other(format!("the recovery points cannot be copied: {error}")))
 }
 
 async fn finish(background: &Arc<Background>, disk: DiskId) -> Result<Phase, WorkerError> {
@@ -250,8 +259,7 @@ async fn finish(background: &Arc<Background>, disk: DiskId) -> Result<Phase, Wor
         return Ok(Phase::Points);
     }
     // This also makes the new index entries durable.
-    let moved = background.recovery.move_from(disk).await;
-    moved.map_err(|error| WorkerError::Other(format!("the recovery points cannot be copied: {error}")))?;
+    copy_points(background, disk).await?;
     if is_retiring {
         let mut saved = background.saved_disks.lock().await;
         if !store.is_emptied(disk) {

@@ -11,7 +11,7 @@ pub mod checkpoint;
 pub mod compaction;
 mod copy_pages;
 pub mod disk_monitor;
-mod drain;
+pub(crate) mod drain;
 mod erasure;
 pub mod metadata_compaction;
 pub mod metadata_mirror;

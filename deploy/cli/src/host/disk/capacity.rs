@@ -16,7 +16,10 @@ pub(super) async fn follow(machine: &mut Machine<'_>, number: u8) {
     };
     let staying: Vec<_> = machine.disks_of(number).filter(|(_, detail)| !detail.is_retiring).collect();
     let is_new_node = node.capacity.is_none() && first.capacity.is_some() && !node.has_remote_peers;
-    if staying.iter().any(|(_, detail)| detail.is_offline) || node.capacity.is_none() && !is_new_node {
+    if node.is_removed
+        || staying.iter().any(|(_, detail)| detail.is_offline)
+        || node.capacity.is_none() && !is_new_node
+    {
         return;
     }
     let size: u64 = staying.iter().map(|(disk, detail)| disk.available + detail.used_bytes).sum();

@@ -6,6 +6,7 @@ use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::env::Env;
 use hayloft_common::text::shell_word;
 use hayloft_proto::admin::{Disk, DiskDetail};
+use hayloft_storage::disk_changes::OTHER_DISKS_FULL;
 use hayloft_storage::hosting::status::HostStatus;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -78,6 +79,9 @@ fn advice(disk: &Disk, detail: &DiskDetail) -> Option<String> {
                 "{cause}{period} If it is gone for good, run `hayloft disk replace {path} NEW --lost`, or `hayloft disk retire {path} --lost`."
             )
         }
+        Some(obstacle) if detail.is_retiring && obstacle == OTHER_DISKS_FULL => format!(
+            "{obstacle}. Add a disk, or delete data. `hayloft disk add {path}` cancels the retirement."
+        ),
         Some(obstacle) if detail.is_retiring => format!(
             "{obstacle}. The node keeps trying. `hayloft disk add {path}` cancels the retirement, and `hayloft disk retire {path} --lost` \
              gives up what cannot be read."

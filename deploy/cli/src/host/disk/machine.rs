@@ -76,8 +76,22 @@ impl<'a> Machine<'a> {
         &self.daemon.config
     }
 
+    /// `data_dir`, with each entry describing the disk that is mounted there now.
     pub(super) fn dirs(&self) -> Vec<DataDir> {
-        match_disks_to_nodes(self.config()).data_dir
+        let mut dirs = match_disks_to_nodes(self.config()).data_dir;
+        let has_capacities = dirs.iter().any(|dir| dir.capacity.is_some());
+        for dir in &mut dirs {
+            let mut retired = self.status.nodes.iter().flat_map(|node| &node.retired_disks);
+            let disk = self.status.disks.iter().find(|disk| Path::new(&disk.path) == dir.path);
+            let is_retiring = match disk.and_then(|disk| disk.detail.as_ref()) {
+                Some(detail) if !detail.is_offline => detail.is_retiring,
+                _ => dir.read_only || retired.any(|path| Path::new(path) == dir.path),
+            };
+            if std::mem::replace(&mut dir.read_only, is_retiring) != is_retiring {
+                dir.capacity = disk.filter(|_| has_capacities && !is_retiring).map(|disk| disk.total);
+            }
+        }
+        dirs
     }
 
     pub(super) fn node(&self, number: u8) -> anyhow::Result<&LocalNode> {

@@ -92,7 +92,8 @@ async fn add(machine: &mut Machine<'_>, path: &Path, key_file: Option<&Path>) ->
     {
         ensure!(
             !detail.is_offline,
-            "{} is a disk of this node already, but is offline. Mount it. If an empty disk has taken its place, run \
+            "{} is a disk of this node already, but is offline. Mount it. If it was added before a disk was mounted there, its \
+             data is hidden under that mount: unmount it, and retire the directory. If an empty disk has replaced a dead one, run \
              `hayloft disk replace {} --lost`",
             path.display(),
             shell_word(path)
@@ -107,6 +108,11 @@ async fn add(machine: &mut Machine<'_>, path: &Path, key_file: Option<&Path>) ->
     let number = match of_marker.or(known.map(|known| known.number)) {
         Some(number) => number,
         None if nodes.len() > 1 && !first.has_remote_peers => {
+            ensure!(
+                owner.is_none(),
+                "nothing was changed, because {} holds the data of a node that this machine does not run. Name an empty directory on that disk",
+                new.path.display()
+            );
             enrol_node(&machine.gateway()?, machine.config(), first.id, key_file).await?
         }
         None => first.number,
@@ -131,9 +137,10 @@ async fn retire(machine: &mut Machine<'_>, old: &Old) -> anyhow::Result<u8> {
             if node.is_safe_to_wipe { "" } else { " Erase it only after `hayloft verify` has passed." };
         dirs.retain(|dir| dir.node != number);
         machine.change(dirs, Vec::new()).await?;
-        machine
-            .notes
-            .push(format!("{} is no longer used, and safe to remove.{erasing}", known.path.display()));
+        machine.notes.push(format!(
+            "{} is no longer used, and safe to remove. Leave it out of any --data options.{erasing}",
+            known.path.display()
+        ));
         return Ok(number);
     }
     check_fit(machine, &known, 0)?;
