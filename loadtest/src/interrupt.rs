@@ -1,7 +1,12 @@
 //! Ends a run early without skipping its cleanup.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// The name of the signal that has ended a run.
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted by {0}")]
+pub(crate) struct Interrupted(&'static str);
 
 /// Fails on SIGINT, SIGTERM or SIGHUP. Dropping `work` stops the processes that it owns.
 pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -10,9 +15,9 @@ pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T
     // Signals take priority over the work's result.
     tokio::select! {
         biased;
-        _ = tokio::signal::ctrl_c() => bail!("interrupted by SIGINT"),
-        _ = terminate.recv() => bail!("interrupted by SIGTERM"),
-        Some(()) = async { hangup.as_mut()?.recv().await } => bail!("interrupted by SIGHUP"),
+        _ = tokio::signal::ctrl_c() => Err(Interrupted("SIGINT").into()),
+        _ = terminate.recv() => Err(Interrupted("SIGTERM").into()),
+        Some(()) = async { hangup.as_mut()?.recv().await } => Err(Interrupted("SIGHUP").into()),
         result = work => result,
     }
 }

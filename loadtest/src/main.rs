@@ -19,7 +19,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a cluster on an emulated network, and report its latency, the outage of each site and its refill in hayloft-report.html.
+    /// Run a cluster on an emulated network, and report its latency, the outage of each site and its refill, or what your own program does on it, in hayloft-report.html.
     Rehearse(Box<wan::RehearseArgs>),
     /// Measure a live S3 endpoint with a light load, clean up, and write hayloft-measurement.html.
     Measure(Box<measure::MeasureArgs>),
@@ -114,7 +114,9 @@ fn main() -> ExitCode {
         Err(error) => {
             // It may quote a server or a file.
             hayloft_common::errln!("error: {error:#}");
-            ExitCode::FAILURE
+            error
+                .downcast_ref()
+                .map_or(ExitCode::FAILURE, |failed: &wan::ProgramFailed| failed.exit_code().into())
         }
     }
 }

@@ -116,11 +116,14 @@ async fn run_in_bucket(env: &Env, args: &MeasureArgs, s3: S3, report: &mut WanRe
         target: Target { env: env.clone(), s3: scratch.s3.clone(), k2v: None },
     };
     let measure = Box::pin(async {
-        args.survey.run(&subject, report).await?;
+        args.survey.run(&subject, None, report).await?;
         println!("mixed load for {} s", args.seconds);
-        let mut timeline = Timeline::prepare(&subject.name, subject.target.clone(), args.survey.rate).await?;
+        let work = args.survey.workload(&subject.target.s3.new_prefix("mixed"));
+        let mut timeline =
+            Timeline::prepare(&subject.name, subject.target.clone(), work, args.survey.rate, None).await?;
         timeline.run(Duration::from_secs(args.seconds.into())).await?;
-        timeline.finish(report)
+        let searched = args.survey.search(&timeline, report).await;
+        timeline.finish(report).and(searched)
     });
     let measured = interruptible(async {
         tokio::time::timeout(args.time_limit, measure)

@@ -21,7 +21,7 @@ use crate::client::scratch::{Scratch, explain};
 use crate::interrupt::interruptible;
 use crate::load::SideBySide;
 use crate::report::document::WanReport;
-use crate::report::{Machine, Report, cases_table, compare, comparison, files};
+use crate::report::{Machine, Report, cases_table, compare, comparison, differences, files};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -88,6 +88,10 @@ pub async fn run_compare(env: &Env, args: &CompareArgs) -> Result<()> {
         return crate::load::compare(env, &args.live).await;
     };
     let reports = [files::read(first)?, files::read(second)?];
+    match differences(&reports) {
+        table if table.is_empty() => println!("the reports record the same conditions\n"),
+        table => println!("how the runs differ:\n{table}"),
+    }
     if reports[0].machine != reports[1].machine {
         println!("warning: the two were measured on different machines");
     }

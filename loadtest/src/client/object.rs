@@ -5,6 +5,7 @@ use super::{Call, Content, Error, Payload, PendingResponse, S3, pair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use hayloft_common::env::Env;
 use http::Method;
 use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
@@ -42,6 +43,8 @@ pub struct Download {
     pub head: Head,
     /// Bytes received.
     pub bytes: u64,
+    /// When the body began to arrive, by `Env::now`. `None` if it is empty.
+    pub first_byte_at: Option<Duration>,
 }
 
 impl PendingResponse {
@@ -67,15 +70,17 @@ impl PendingResponse {
     /// Reads the body, and compares it from `offset` on with the content that `expected` derives from the head.
     async fn receive(
         mut self,
+        env: &Env,
         offset: u64,
         expected: impl FnOnce(&Head) -> Result<Option<Content>, Error>,
     ) -> Result<Download, Error> {
         let head = self.head()?;
         let content = expected(&head)?;
-        let mut bytes = 0;
+        let (mut bytes, mut first_byte_at) = (0, None);
         while let Some(frame) = self.response.body_mut().frame().await {
             let failed = |source| Error::Transport { endpoint: self.endpoint.url.clone(), source };
             let Ok(data) = frame.map_err(failed)?.into_data() else { continue };
+            first_byte_at.get_or_insert_with(|| env.now());
             if let Some(content) = &content
                 && let Some(at) = content.first_difference(offset + bytes, &data)
             {
@@ -94,7 +99,7 @@ impl PendingResponse {
             )));
         }
         self.endpoint.release(self.connection);
-        Ok(Download { head, bytes })
+        Ok(Download { head, bytes, first_byte_at })
     }
 }
 
@@ -133,24 +138,8 @@ impl S3 {
     /// Reads a whole object without comparing it. Returns the time to the first body byte, and the download's result.
     pub async fn get_timed(&self, key: &str) -> Result<(Duration, Download), Error> {
         let start = self.env.now();
-        let mut reply = self.with_deadline(0, self.start(Call::object(Method::GET, key))).await?;
-        let head = reply.head()?;
-        self.with_deadline(head.len, async {
-            let (mut bytes, mut first) = (0, None);
-            while let Some(frame) = reply.response.body_mut().frame().await {
-                let failed = |source| Error::Transport { endpoint: reply.endpoint.url.clone(), source };
-                let Ok(data) = frame.map_err(failed)?.into_data() else { continue };
-                first.get_or_insert_with(|| self.env.now().saturating_sub(start));
-                bytes += data.len() as u64;
-            }
-            if bytes != head.len {
-                let what = format!("{bytes} bytes received, but Content-Length is {}", head.len);
-                return Err(Error::WrongContent(what));
-            }
-            reply.endpoint.release(reply.connection);
-            Ok((first.unwrap_or_else(|| self.env.now().saturating_sub(start)), Download { head, bytes }))
-        })
-        .await
+        let download = self.get(key, |_| Ok(None)).await?;
+        Ok((download.first_byte_at.unwrap_or_else(|| self.env.now()).saturating_sub(start), download))
     }
 
     /// Stores an object with user metadata (names without `x-amz-meta-`, in lower case); returns its ETag.
@@ -210,7 +199,7 @@ impl S3 {
                 other => Ok(other),
             }
         };
-        self.with_deadline(bytes, reply.receive(0, expected)).await
+        self.with_deadline(bytes, reply.receive(&self.env, 0, expected)).await
     }
 
     /// Reads the bytes `range` of an object and compares them with `content`, if given.
@@ -229,8 +218,10 @@ impl S3 {
             }
             Ok(content)
         };
-        self.with_deadline(wanted, async { self.start(call).await?.receive(range.start, expected).await })
-            .await
+        self.with_deadline(wanted, async {
+            self.start(call).await?.receive(&self.env, range.start, expected).await
+        })
+        .await
     }
 
     /// Reads an object's metadata (HeadObject).

@@ -119,7 +119,7 @@ async fn alternate(
     report: &mut WanReport,
 ) -> Result<()> {
     let options = LatencyOptions { calls: args.calls, large: false, only: &args.only, pause: Duration::ZERO };
-    measure_into(env, subjects, &options, &mut report.operations).await?;
+    measure_into(env, subjects, &options, None, &mut report.operations).await?;
     let scale = Scale { objects: 500, keys: 1000, volumes: 1 };
     let plan = Plan {
         load_mode: LoadMode::Closed(args.clients),

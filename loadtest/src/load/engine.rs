@@ -153,6 +153,10 @@ async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<Stri
                 operation: result.as_ref().ok().and_then(|done| done.label).unwrap_or_else(|| op.name()),
                 at: due.saturating_sub(plan.warm_up),
                 took,
+                first_byte: result
+                    .as_ref()
+                    .ok()
+                    .and_then(|done| Some(done.first_byte_at?.saturating_sub(*begun + due))),
                 bytes: result.as_ref().map_or(0, |done| done.bytes),
                 retried,
                 failed: result.is_err(),

@@ -4,6 +4,7 @@
 //! Stores alternate call by call, so that machine noise affects them equally. A few unmeasured calls first warm up connections and caches. Latency is
 //! measured at the client, from the request to the last byte of the response (or its first byte, where the name says so).
 
+use super::meter::{MAX_CALLS, Meter};
 use super::op::measure_poll_wakeup;
 use super::target::Target;
 use crate::client::{Content, Error, K2v, Payload, S3};
@@ -20,6 +21,8 @@ const WARM_UP_CALLS: u64 = 3;
 const INLINE_SIZE: u64 = 1 << 10;
 /// An object size that is stored in blocks.
 const BLOCK_OBJECT_SIZE: u64 = 64 << 10;
+/// The object that is read in consecutive ranges.
+const RANGED_OBJECT_SIZE: u64 = 4 << 20;
 /// Keys in a listing and in a batch deletion.
 const BATCH_KEYS: u64 = 100;
 /// Objects written at a time before an operation is measured.
@@ -38,6 +41,10 @@ pub(super) enum Kind {
     ListObjects,
     Put(u64),
     Get(u64),
+    /// Reads the same object each time.
+    GetHot(u64),
+    /// Reads consecutive ranges of one object.
+    GetRange(u64),
     Head,
     Remove,
     DeleteMany,
@@ -58,7 +65,7 @@ impl Kind {
 }
 
 /// The operations: name, kind, percentage of the requested calls, and the design's budget in round trips (without transfer time).
-const OPERATIONS: [(&str, Kind, u64, f64); 21] = [
+const OPERATIONS: [(&str, Kind, u64, f64); 23] = [
     ("ListBuckets", Kind::ListBuckets, 100, 1.0),
     ("ListObjects", Kind::ListObjects, 100, 1.0),
     ("PutObject", Kind::Put(INLINE_SIZE), 100, 1.0),
@@ -70,6 +77,8 @@ const OPERATIONS: [(&str, Kind, u64, f64); 21] = [
     ("GetObject 64 KiB", Kind::Get(BLOCK_OBJECT_SIZE), 30, 1.0),
     ("PutObject 1 MiB", Kind::Put(1 << 20), 30, 1.0),
     ("GetObject 1 MiB", Kind::Get(1 << 20), 30, 1.0),
+    ("GetObject 1 MiB, hot", Kind::GetHot(1 << 20), 30, 1.0),
+    ("GetObject 64 KiB range", Kind::GetRange(BLOCK_OBJECT_SIZE), 50, 1.0),
     ("CopyObject", Kind::Copy, 30, 2.0),
     ("DeleteObjects ×100", Kind::DeleteMany, 5, 1.0),
     ("CreateMultipartUpload", Kind::CreateUpload, 30, 1.0),
@@ -146,7 +155,8 @@ impl OperationRunner<'_> {
     pub(super) async fn prepare(&self, count: u64) -> Result<(), Error> {
         let puts: Vec<(String, u64)> = match self.kind {
             Kind::ListObjects => (0..BATCH_KEYS).map(|index| (self.key(index), 16)).collect(),
-            Kind::FirstByte(size) => vec![(self.key(0), size)],
+            Kind::FirstByte(size) | Kind::GetHot(size) => vec![(self.key(0), size)],
+            Kind::GetRange(_) => vec![(self.key(0), RANGED_OBJECT_SIZE)],
             Kind::Get(size) => (0..count).map(|index| (self.key(index), size)).collect(),
             Kind::Head | Kind::Remove | Kind::Copy => {
                 (0..count).map(|index| (self.key(index), INLINE_SIZE)).collect()
@@ -204,6 +214,15 @@ impl OperationRunner<'_> {
                 let content = Content::of(&key, 1, size);
                 s3.get(&key, |_| Ok(Some(content))).await.map(|_| ())?;
             }
+            Kind::GetHot(size) => {
+                let key = self.key(0);
+                s3.get(&key, |_| Ok(Some(Content::of(&key, 1, size)))).await.map(|_| ())?;
+            }
+            Kind::GetRange(len) => {
+                let (key, from) = (self.key(0), index * len % RANGED_OBJECT_SIZE);
+                let content = Content::of(&key, 1, RANGED_OBJECT_SIZE);
+                s3.get_range(&key, from..from + len, Some(content)).await.map(|_| ())?;
+            }
             Kind::Head => s3.head(&key).await.map(|_| ())?,
             Kind::Remove => s3.delete(&key).await?,
             Kind::DeleteMany => s3.delete_objects(&batch_keys).await?,
@@ -231,15 +250,16 @@ pub async fn measure(
     options: &LatencyOptions<'_>,
 ) -> Result<Vec<Operation>> {
     let mut operations = Vec::new();
-    measure_into(env, subjects, options, &mut operations).await?;
+    measure_into(env, subjects, options, None, &mut operations).await?;
     Ok(operations)
 }
 
-/// As [`measure`], but the results so far survive a failure.
-pub(super) async fn measure_into(
+/// As [`measure`], but the results so far survive a failure. With a `meter`, further calls count the bytes between sites.
+pub(crate) async fn measure_into(
     env: &Env,
     subjects: &[Subject],
     options: &LatencyOptions<'_>,
+    meter: Option<&Meter>,
     operations: &mut Vec<Operation>,
 ) -> Result<()> {
     let LatencyOptions { calls, large, only, pause } = *options;
@@ -265,9 +285,10 @@ pub(super) async fn measure_into(
             .collect();
         let count = (calls * percent / 100).max(1);
         let warm_up_calls = WARM_UP_CALLS.min(count);
+        let metered_calls = meter.map_or(0, |_| count.div_ceil(2).min(MAX_CALLS));
         for (runner, subject) in runners.iter().zip(&subjects) {
             runner
-                .prepare(warm_up_calls + count)
+                .prepare(warm_up_calls + count + metered_calls)
                 .await
                 .with_context(|| format!("{}: preparing {name}", subject.name))?;
         }
@@ -280,6 +301,20 @@ pub(super) async fn measure_into(
                 if index >= warm_up_calls {
                     tally.record(result);
                 }
+            }
+        }
+        // One store at a time, because the meter counts the packets of all.
+        for (runner, tally) in runners.iter().zip(&mut tallies) {
+            let Some(meter) = meter else { break };
+            let calls = async {
+                for index in 0..metered_calls {
+                    runner.call(warm_up_calls + count + index).await?;
+                }
+                Ok(metered_calls)
+            };
+            match meter.per_call(calls).await {
+                Ok(bytes) => tally.bytes_between_sites = Some(bytes),
+                Err(error) => tally.record(Err(error)),
             }
         }
         let stats =
@@ -300,12 +335,13 @@ struct Tally {
     histogram: Histogram<u64>,
     sum: Duration,
     errors: BTreeMap<String, u64>,
+    bytes_between_sites: Option<f64>,
 }
 
 impl Tally {
     fn new() -> Result<Self> {
         let histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).context("histogram bounds")?;
-        Ok(Self { histogram, sum: Duration::ZERO, errors: BTreeMap::new() })
+        Ok(Self { histogram, sum: Duration::ZERO, errors: BTreeMap::new(), bytes_between_sites: None })
     }
 
     fn record(&mut self, result: Result<Duration, Error>) {
@@ -322,7 +358,7 @@ impl Tally {
         let mut stats = LatencyStats::of(&self.histogram);
         stats.mean_ms = self.sum.as_secs_f64() * 1000.0 / self.histogram.len().max(1) as f64;
         stats.errors = self.errors.values().sum();
-        stats.error_kinds = self.errors;
+        (stats.error_kinds, stats.bytes_between_sites) = (self.errors, self.bytes_between_sites);
         stats
     }
 }

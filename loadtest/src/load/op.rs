@@ -2,7 +2,7 @@
 
 use super::lock::{Lease, acquire_or_renew};
 use super::target::Target;
-use crate::client::{Content, Effect, Error, K2v, Payload};
+use crate::client::{Content, Download, Effect, Error, K2v, Payload};
 use hayloft_common::env::Env;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub struct Done {
     pub bytes: u64,
     /// Overrides the operation's name in reports, for operations that are reported by outcome.
     pub label: Option<&'static str>,
+    /// When a download's body began to arrive, by `Env::now`.
+    pub first_byte_at: Option<Duration>,
 }
 
 /// A request of a workload.
@@ -28,6 +30,10 @@ pub enum Op {
         size: u64,
     },
     Get {
+        key: String,
+    },
+    /// Reads the object that all clients want.
+    GetHot {
         key: String,
     },
     GetRange {
@@ -88,6 +94,7 @@ impl Op {
         match self {
             Self::Put { .. } => "put",
             Self::Get { .. } => "get",
+            Self::GetHot { .. } => "get-hot",
             Self::GetRange { .. } => "get-range",
             Self::Head { .. } => "head",
             Self::Delete { .. } => "delete",
@@ -109,10 +116,15 @@ impl Op {
             Err(error) if error.is_not_found() => Ok(0),
             other => other,
         };
+        let mut first_byte_at = None;
+        let mut received = |download: Download| {
+            first_byte_at = download.first_byte_at;
+            download.bytes
+        };
         let bytes = match self {
             Self::Lock { key, lease } => {
                 let label = acquire_or_renew(target, key, lease).await?;
-                return Ok(Done { bytes: 0, label: Some(label) });
+                return Ok(Done { label: Some(label), ..Done::default() });
             }
             Self::ItemPut { partition, sort, size } => {
                 let value = sort.bytes().cycle().take(*size).collect();
@@ -128,9 +140,11 @@ impl Op {
             Self::Put { key, size } => {
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| *size)
             }
-            Self::Get { key } => ignore_not_found(s3.get(key, |_| Ok(None)).await.map(|got| got.bytes)),
+            Self::Get { key } | Self::GetHot { key } => {
+                ignore_not_found(s3.get(key, |_| Ok(None)).await.map(&mut received))
+            }
             Self::GetRange { key, from, len } => {
-                ignore_not_found(s3.get_range(key, *from..from + len, None).await.map(|got| got.bytes))
+                ignore_not_found(s3.get_range(key, *from..from + len, None).await.map(&mut received))
             }
             Self::Head { key } => ignore_not_found(s3.head(key).await.map(|_| 0)),
             Self::Delete { key } => s3.delete(key).await.map(|()| 0),
@@ -150,7 +164,7 @@ impl Op {
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| read + size)
             }
         };
-        Ok(Done { bytes: bytes?, label: None })
+        Ok(Done { bytes: bytes?, label: None, first_byte_at })
     }
 }
 

@@ -21,6 +21,8 @@ pub struct Sample {
     pub at: Duration,
     /// From when it was due to the end of its last attempt.
     pub took: Duration,
+    /// From when it was due to the first byte of a download.
+    pub first_byte: Option<Duration>,
     /// Bytes of objects.
     pub bytes: u64,
     /// The first attempt failed.
@@ -30,15 +32,23 @@ pub struct Sample {
 }
 
 fn histogram<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Result<Histogram<u64>> {
+    histogram_of(samples.into_iter().map(|sample| sample.took))
+}
+
+fn histogram_of(times: impl Iterator<Item = Duration>) -> Result<Histogram<u64>> {
     let mut histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).context("histogram bounds")?;
-    for sample in samples {
-        histogram.saturating_record((sample.took.as_micros() as u64).max(1));
+    for time in times {
+        histogram.saturating_record((time.as_micros() as u64).max(1));
     }
     Ok(histogram)
 }
 
 fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1000.0
+}
+
+pub(super) fn p99_ms(samples: &[Sample]) -> Result<f64> {
+    Ok(quantile_ms(&histogram(samples)?, 0.99))
 }
 
 /// Per-second statistics. Each request counts in the second in which it was scheduled.
@@ -76,6 +86,9 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
         let mut stats =
             LatencyStats::of(&histogram(samples.iter().copied().filter(|sample| !sample.failed))?);
         stats.errors = samples.iter().filter(|sample| sample.failed).count() as u64;
+        let first_bytes = histogram_of(samples.iter().filter_map(|sample| sample.first_byte))?;
+        [stats.first_byte_p50_ms, stats.first_byte_p99_ms] = [0.5, 0.99]
+            .map(|quantile| (!first_bytes.is_empty()).then(|| quantile_ms(&first_bytes, quantile)));
         operations.insert(name.to_owned(), stats);
     }
     let seconds = measured.as_secs_f64();
@@ -158,6 +171,7 @@ mod tests {
             operation: "get",
             at: Duration::from_millis(at_ms),
             took: Duration::from_millis(took_ms),
+            first_byte: None,
             bytes: 1000,
             retried: false,
             failed: false,

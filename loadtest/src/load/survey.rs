@@ -2,8 +2,11 @@
 
 use super::engine::{self, LoadMode, Plan};
 use super::latency::{LatencyOptions, Subject, measure_into};
+use super::meter::Meter;
 use super::op::Op;
+use super::search::search_rate;
 use super::series::{Sample, summary};
+use super::shape::Shape;
 use super::target::Target;
 use super::work::{Kind, Scale, WorkloadGenerator};
 use crate::report::chart::short;
@@ -12,12 +15,24 @@ use crate::report::{Run, RunEvent};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use futures::future::try_join_all;
+use hayloft_common::config::size::human_size;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const QUESTION: &str = "What does the application see?";
-const OPERATIONS: [&str; 7] =
-    ["ListObjects", "PutObject", "GetObject", "HeadObject", "RemoveObject", "CopyObject", "UploadPart"];
+pub(crate) const QUESTION: &str = "What does the application see?";
+pub(crate) const TRAFFIC_QUESTION: &str = "What crosses the links between sites?";
+const OPERATIONS: [&str; 8] = [
+    "ListObjects",
+    "PutObject",
+    "GetObject",
+    "HeadObject",
+    "RemoveObject",
+    "CopyObject",
+    "UploadPart",
+    "first byte, 1 MiB",
+];
+/// The objects of the mixed load, unless the user chooses.
+pub(crate) const OBJECTS: u32 = 100;
 const STREAMS: usize = 4;
 /// A stream's objects grow from the first size to the second, so that the last one ends soon on a slow link.
 const STREAM_SIZES: (u64, u64) = (256 << 10, 8 << 20);
@@ -33,18 +48,46 @@ pub(crate) struct Survey {
     /// Requests per second of the mixed load.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) rate: u32,
+    /// Objects of the mixed load. A few of them get most requests.
+    #[arg(long, default_value_t = OBJECTS, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    objects: u32,
+    #[command(flatten)]
+    shape: Shape,
     /// Name of this run in reports.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) label: String,
 }
 
 impl Survey {
+    /// The mixed load, with keys below `prefix`.
+    pub(crate) fn workload(&self, prefix: &str) -> WorkloadGenerator {
+        mixed_load(self.objects, prefix).with_shape(&self.shape)
+    }
+
+    /// Searches for the highest rate, if the user has given a bound.
+    pub(crate) async fn search(&self, timeline: &Timeline, report: &mut WanReport) -> Result<()> {
+        let Some(bound) = self.shape.latency_bound else { return Ok(()) };
+        let Subject { name, target } = &timeline.subject;
+        search_rate((name, target), &timeline.work, (self.rate.into(), bound), report).await
+    }
+
     /// Measures single calls, and then the throughput.
-    pub(crate) async fn run(&self, subject: &Subject, report: &mut WanReport) -> Result<()> {
+    pub(crate) async fn run(
+        &self,
+        subject: &Subject,
+        meter: Option<&Meter>,
+        report: &mut WanReport,
+    ) -> Result<()> {
         let only = OPERATIONS.map(str::to_owned);
         let options = LatencyOptions { calls: self.calls, large: false, only: &only, pause: Duration::ZERO };
-        measure_into(&subject.target.env, std::slice::from_ref(subject), &options, &mut report.operations)
-            .await?;
+        measure_into(
+            &subject.target.env,
+            std::slice::from_ref(subject),
+            &options,
+            meter,
+            &mut report.operations,
+        )
+        .await?;
         for (size, suffix) in [("1 KiB", ""), ("1 MiB", " 1 MiB")] {
             let median = |name: &str| {
                 let operation =
@@ -59,6 +102,7 @@ impl Survey {
                 );
             }
         }
+        describe_traffic(report);
         println!("measuring the throughput");
         let transfers = throughput(subject).await.context("cannot measure the throughput")?;
         let [up, down] = transfers.each_ref().map(Transfer::mb_per_second);
@@ -82,6 +126,24 @@ impl Survey {
         report.transfers.extend(transfers);
         Ok(())
     }
+}
+
+fn describe_traffic(report: &mut WanReport) {
+    let bytes = |name: &str| {
+        let operation = report.operations.iter().find(|operation| operation.name == name)?;
+        Some(human_size(operation.stores.values().next()?.bytes_between_sites? as u64))
+    };
+    let names = ["PutObject 1 MiB", "GetObject 1 MiB", "GetObject 1 MiB, hot", "GetObject 64 KiB range"];
+    if let [Some(put), Some(get), Some(hot), Some(range)] = names.map(bytes) {
+        let text = format!(
+            "Writing 1 MiB sends {put} between sites, reading it {get}, and reading it again {hot}. A range of 64 KiB sends {range}."
+        );
+        report.answer(TRAFFIC_QUESTION, Basis::Measured, text);
+    }
+}
+
+pub(crate) fn mixed_load(objects: u32, prefix: &str) -> WorkloadGenerator {
+    WorkloadGenerator::new(Kind::Mixed, Scale { objects, keys: 0, volumes: 0 }, prefix)
 }
 
 pub(crate) fn transfer_time(gb: f64, mb_per_second: f64) -> String {
@@ -134,17 +196,23 @@ pub(crate) struct Timeline {
     pub(crate) samples: Vec<Sample>,
     errors: BTreeMap<String, u64>,
     marks: Vec<RunEvent>,
+    bytes_between_sites: BTreeMap<&'static str, f64>,
 }
 
 impl Timeline {
-    pub(crate) async fn prepare(name: &str, target: Target, rate: u32) -> Result<Self> {
-        let work = WorkloadGenerator::new(
-            Kind::Mixed,
-            Scale { objects: 100, keys: 0, volumes: 0 },
-            &target.s3.new_prefix("mixed"),
-        );
+    pub(crate) async fn prepare(
+        name: &str,
+        target: Target,
+        work: WorkloadGenerator,
+        rate: u32,
+        meter: Option<&Meter>,
+    ) -> Result<Self> {
         engine::fill(&Target { s3: target.s3.with_timeout(Duration::from_mins(2)), ..target.clone() }, &work)
             .await?;
+        let bytes_between_sites = match meter {
+            Some(meter) => meter.of_workload(&target, &work).await?,
+            None => BTreeMap::new(),
+        };
         let (length, samples, errors, marks) = Default::default();
         Ok(Self {
             subject: Subject { name: name.to_owned(), target },
@@ -154,6 +222,7 @@ impl Timeline {
             samples,
             errors,
             marks,
+            bytes_between_sites,
         })
     }
 
@@ -183,15 +252,17 @@ impl Timeline {
                 if self.marks.is_empty() { "mixed" } else { "mixed+outages" }.to_owned(),
                 self.mode.to_string(),
             );
-            report.runs.push(Run {
+            let mut run = Run {
+                shape: self.work.describe_shape(),
                 store,
                 workload,
                 pace,
                 error_kinds: self.errors,
                 marks: self.marks,
                 ..summary(&self.samples, self.length)?
-            });
-            report.method.push("The mixed load uses 100 objects of 1 KiB to 1 MiB: 60 % GET, 15 % HEAD, 17 % PUT, 4 % DELETE and 4 % listings.".to_owned());
+            };
+            run.set_bytes_between_sites(&self.bytes_between_sites);
+            report.runs.push(run);
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::lock::Lease;
 use super::op::Op;
+use super::shape::{Request, Shape};
 use super::zipf::Zipf;
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
@@ -67,6 +68,7 @@ pub struct WorkloadGenerator {
     scale: Scale,
     prefix: String,
     zipf: Zipf,
+    shape: Shape,
 }
 
 /// Where one client is in its sequence.
@@ -81,18 +83,6 @@ impl Client {
     /// A client whose requests are determined by `random` and `client_id`.
     pub fn new(random: SmallRng, client_id: u64) -> Self {
         Self { random, client_id, step: 0 }
-    }
-}
-
-/// A size from 1 KiB to 1 MiB, most of them small; always the same for the same number.
-fn size_of(number: u32) -> u64 {
-    // Hash the number, so that an object's size is independent of its popularity.
-    match number.wrapping_mul(0x9e37_79b1) >> 24 {
-        0..=127 => 1 << 10,
-        128..=199 => 8 << 10,
-        200..=239 => 64 << 10,
-        240..=251 => 256 << 10,
-        _ => 1 << 20,
     }
 }
 
@@ -113,7 +103,26 @@ fn mail_size(number: u64) -> u64 {
 impl WorkloadGenerator {
     /// Creates a workload whose keys all start with `prefix`.
     pub fn new(kind: Kind, scale: Scale, prefix: &str) -> Self {
-        Self { kind, scale, prefix: prefix.to_owned(), zipf: Zipf::new(scale.objects, 0.99) }
+        Self {
+            kind,
+            scale,
+            prefix: prefix.to_owned(),
+            zipf: Zipf::new(scale.objects, 0.99),
+            shape: Shape::default(),
+        }
+    }
+
+    pub(crate) fn with_shape(self, shape: &Shape) -> Self {
+        Self { shape: shape.clone(), ..self }
+    }
+
+    /// The sizes and requests of a mixed load; empty for the others, which have no options for them.
+    pub(crate) fn describe_shape(&self) -> String {
+        if self.kind == Kind::Mixed { self.shape.describe(self.scale.objects) } else { String::new() }
+    }
+
+    fn hot_object(&self) -> String {
+        format!("{}hot", self.prefix)
     }
 
     fn object(&self, number: u32) -> String {
@@ -143,7 +152,12 @@ impl WorkloadGenerator {
         let prefix = &self.prefix;
         match self.kind {
             Kind::Mixed | Kind::Website => {
-                (0..self.scale.objects).map(|number| (self.object(number), size_of(number))).collect()
+                let hot =
+                    self.shape.has(Request::Hot).then(|| (self.hot_object(), self.shape.largest_size()));
+                (0..self.scale.objects)
+                    .map(|number| (self.object(number), self.shape.size_of(number)))
+                    .chain(hot)
+                    .collect()
             }
             Kind::Backup => {
                 (0..16).map(|pack| (format!("{prefix}data/{pack:02}/old-{pack}"), CHUNK_SIZE)).collect()
@@ -240,12 +254,20 @@ impl WorkloadGenerator {
     fn mixed(&self, random: &mut impl Rng) -> Op {
         let number = self.zipf.draw(random);
         let key = self.object(number);
-        match random.random_range(0..100) {
-            0..60 => Op::Get { key },
-            60..75 => Op::Head { key },
-            75..92 => Op::Put { key, size: size_of(number) },
-            92..96 => Op::Delete { key: format!("{key}-gone") },
-            _ => Op::List { prefix: format!("{}o/{}/", self.prefix, number % 16), delimiter: false },
+        let size = self.shape.size_of(number);
+        match self.shape.draw(random) {
+            Request::Get => Op::Get { key },
+            Request::Head => Op::Head { key },
+            Request::Put => Op::Put { key, size },
+            Request::Delete => Op::Delete { key: format!("{key}-gone") },
+            Request::List => {
+                Op::List { prefix: format!("{}o/{}/", self.prefix, number % 16), delimiter: false }
+            }
+            Request::Range => {
+                let len = self.shape.range_size().min(size);
+                Op::GetRange { key, from: random.random_range(0..size / len) * len, len }
+            }
+            Request::Hot => Op::GetHot { key: self.hot_object() },
         }
     }
 
@@ -375,8 +397,33 @@ mod tests {
         assert!((5700..6300).contains(&mixed["get"]) && (1500..1900).contains(&mixed["put"]), "{mixed:?}");
         let backup = counts(&draw(Kind::Backup, 1, 120));
         assert_eq!((backup["put"], backup["list"], backup["get-range"]), (100, 10, 10));
-        let sizes: BTreeSet<_> = (0..1000).map(size_of).collect();
+        let sizes: BTreeSet<_> = (0..1000).map(|number| Shape::default().size_of(number)).collect();
         assert_eq!(sizes.len(), 5);
+    }
+
+    #[test]
+    fn a_chosen_mix_reads_only_within_the_chosen_sizes() {
+        #[derive(clap::Parser)]
+        struct Options {
+            #[command(flatten)]
+            shape: Shape,
+        }
+        let words = ["", "--sizes=100,200KiB", "--mix=range=3,hot=1", "--range-size=4KiB"];
+        let options: Options = clap::Parser::parse_from(words);
+        let work = WorkloadGenerator::new(Kind::Mixed, SCALE, "p/").with_shape(&options.shape);
+        let objects: BTreeMap<_, _> = work.objects().into_iter().collect();
+        let mut client = Client::new(SmallRng::seed_from_u64(1), 1);
+        let ops: Vec<_> = (0..4000).map(|_| work.next(&mut client)).collect();
+        assert!((900..1100).contains(&counts(&ops)["get-hot"]));
+        for op in ops {
+            match op {
+                Op::GetHot { key } => assert_eq!(objects[&key], 200 << 10),
+                Op::GetRange { key, from, len } => {
+                    assert!([100, 4096].contains(&len) && from + len <= objects[&key])
+                }
+                other => panic!("{other:?}"),
+            }
+        }
     }
 
     #[test]

@@ -7,6 +7,9 @@ use std::fmt::Write as _;
 /// The number of series colours in the page's CSS. Further series reuse them.
 pub const COLOURS: usize = 4;
 
+const BAR_HEIGHT: f64 = 15.0;
+const WHISKER_HEIGHT: f64 = 10.0;
+
 /// Escapes HTML special characters.
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
@@ -48,6 +51,16 @@ pub struct Bar {
     pub max: f64,
 }
 
+impl Bar {
+    fn has_whisker(&self) -> bool {
+        self.min < self.max
+    }
+
+    fn height(&self) -> f64 {
+        if self.has_whisker() { BAR_HEIGHT + WHISKER_HEIGHT } else { BAR_HEIGHT }
+    }
+}
+
 /// Related bars, drawn one below the other.
 #[derive(Clone, Debug)]
 pub struct Group {
@@ -57,10 +70,10 @@ pub struct Group {
 
 /// Horizontal bars in groups, clipped at `axis_max`. `guides` are labelled reference lines.
 pub fn bars(groups: &[Group], axis_max: f64, unit: &str, guides: &[(f64, String)]) -> String {
-    let (left, width, right) = (170.0, 560.0, 150.0);
-    let (line, gap) = (15.0, 9.0);
-    let count: usize = groups.iter().map(|group| group.bars.len()).sum();
-    let height = 28.0 + count as f64 * line + groups.len() as f64 * gap + 24.0;
+    let (left, width, right) = (210.0, 560.0, 110.0);
+    let gap = 9.0;
+    let rows: f64 = groups.iter().flat_map(|group| &group.bars).map(Bar::height).sum();
+    let height = 28.0 + rows + groups.len() as f64 * gap + 24.0;
     let x = |value: f64| left + (value / axis_max).min(1.0) * width;
     let mut svg = svg_open_tag(left + width + right, height, &format!("Bar chart, {unit}"));
     // Writing to a string cannot fail, here and below.
@@ -89,34 +102,38 @@ pub fn bars(groups: &[Group], axis_max: f64, unit: &str, guides: &[(f64, String)
     }
     let mut y = 28.0;
     for group in groups {
-        let middle = y + group.bars.len() as f64 * line / 2.0 + 4.0;
+        let middle = y + group.bars.iter().map(Bar::height).sum::<f64>() / 2.0 + 3.0;
         let name = escape(&group.name);
         let _ =
             write!(svg, "<text class=name x={:.1} y={middle:.1} text-anchor=end>{name}</text>", left - 8.0);
         for bar in &group.bars {
-            let series = bar.series % COLOURS;
-            let (from, to, mean) = (x(bar.min), x(bar.max), x(bar.mean));
-            let centre = y + line / 2.0 - 1.0;
+            let (series, from, to, end) = (bar.series % COLOURS, x(bar.min), x(bar.max), x(bar.mean));
             let _ = write!(
                 svg,
-                "<rect class=s{series} x={left} y={y:.1} width={:.1} height={:.1} rx=2 /><line class=whisker \
-                 x1={from:.1} x2={to:.1} y1={centre:.1} y2={centre:.1} />",
-                mean - left,
-                line - 2.0
+                "<rect class=s{series} x={left} y={y:.1} width={:.1} height={:.1} rx=2 /><text class=value x={:.1} y={:.1}>{}</text>",
+                end - left,
+                BAR_HEIGHT - 2.0,
+                end + 4.0,
+                y + 10.0,
+                short(bar.mean)
             );
-            for end in [bar.min, bar.p99, bar.max]
-                .into_iter()
-                .filter(|value| *value <= axis_max && bar.min < bar.max)
-            {
-                let (at, y1, y2) = (x(end), centre - 4.0, centre + 4.0);
-                let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
+            // The whisker has a row of its own, so that it neither crosses the mean's number nor seems to own it.
+            if bar.has_whisker() {
+                let centre = y + BAR_HEIGHT + 3.0;
+                let _ = write!(
+                    svg,
+                    "<line class=whisker x1={from:.1} x2={to:.1} y1={centre:.1} y2={centre:.1} />"
+                );
+                for end in [bar.min, bar.p99, bar.max].into_iter().filter(|value| *value <= axis_max) {
+                    let (at, y1, y2) = (x(end), centre - 3.0, centre + 3.0);
+                    let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
+                }
+                let arrow = if bar.max > axis_max { " →" } else { "" };
+                let (label_x, label_y, label) = (to + 4.0, centre + 3.5, short(bar.max));
+                let _ =
+                    write!(svg, "<text class=tick x={label_x:.1} y={label_y:.1}>max {label}{arrow}</text>");
             }
-            let overflow_label =
-                if bar.max > axis_max { format!(" (max {} →)", short(bar.max)) } else { String::new() };
-            let (label_x, label_y, label) = (to + 6.0, centre + 4.0, short(bar.mean));
-            let _ =
-                write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{overflow_label}</text>");
-            y += line;
+            y += bar.height();
         }
         y += gap;
     }
@@ -227,6 +244,13 @@ mod tests {
             bars(&[Group { name: "a<b".into(), bars: vec![bar] }], 100.0, "ms", &[(90.0, "1 R".into())]);
         assert!(svg.contains("a&lt;b") && svg.contains("max 500") && svg.contains("1 R"), "{svg}");
         assert!(svg.starts_with("<svg") && svg.ends_with("</svg>"));
+    }
+
+    #[test]
+    fn each_number_stands_at_its_own_mark() {
+        let bar = Bar { series: 0, min: 10.0, mean: 25.0, p99: 90.0, max: 100.0 };
+        let svg = bars(&[Group { name: "a".into(), bars: vec![bar] }], 100.0, "ms", &[]);
+        assert!(svg.contains("x=354.0 y=38.0>25<") && svg.contains("x=774.0 y=49.5>max 100<"), "{svg}");
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The report of a run, on an emulated network or on a live endpoint: its JSON format, and the tables that the terminal and the page share.
 
 use super::chart::short;
-use super::load::{Operation, Run};
+use super::load::{LatencyStats, Operation, RateSearch, Run};
 use super::machine::Machine;
-use super::network::{Lateness, Link, OperationTraffic, Path};
+use super::network::{Idle, Lateness, Link, OperationTraffic, Path};
+use super::program::{Outage, Program};
 use super::result::Case;
 use super::table::Table;
 use hayloft_common::date::write_iso;
@@ -37,11 +38,17 @@ pub struct WanReport {
     /// TCP's congestion control and other settings of the hosts' network.
     pub tcp: String,
     pub paths: Vec<Path>,
+    /// The routes of the topology file that are not dialled directly.
+    pub routes: Vec<String>,
     pub lateness: Lateness,
+    pub idle: Option<Idle>,
     pub operations: Vec<Operation>,
     /// The cross-site traffic of each operation.
     pub weights: Vec<OperationTraffic>,
     pub runs: Vec<Run>,
+    pub searches: Vec<RateSearch>,
+    pub outages: Vec<Outage>,
+    pub programs: Vec<Program>,
     pub links: Vec<Link>,
     pub processes: Vec<ProcessUse>,
     pub transfers: Vec<Transfer>,
@@ -137,6 +144,10 @@ pub struct ProcessUse {
     pub peak_mib: f64,
 }
 
+fn kb_between_sites(stats: &LatencyStats) -> String {
+    stats.bytes_between_sites.map_or("-".to_owned(), |bytes| short(bytes / 1e3))
+}
+
 /// The machine's one-minute load average.
 fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
@@ -163,6 +174,10 @@ impl WanReport {
 
     pub(crate) fn answer(&mut self, question: &str, basis: Basis, text: String) {
         self.answers.push(Answer { question: question.to_owned(), text, basis });
+    }
+
+    pub(super) fn describe_network(&self) -> String {
+        if self.network.is_empty() { "real".into() } else { format!("emulated: {}", self.network) }
     }
 
     /// The questions in the order of their first answers, each with all of them.
@@ -206,6 +221,7 @@ impl WanReport {
             "max",
             "mean / R",
             "p99 / R",
+            "kB between sites",
         ];
         let mut table = Table::new(headers.map(str::to_owned));
         for operation in &self.operations {
@@ -218,6 +234,7 @@ impl WanReport {
                         [stats.min_ms, stats.mean_ms, stats.p50_ms, stats.p99_ms, stats.max_ms].map(short),
                     );
                     row.extend([stats.mean_ms, stats.p99_ms].map(|ms| self.in_round_trips(ms)));
+                    row.push(kb_between_sites(stats));
                 }
                 table.row(row);
             }
@@ -276,7 +293,19 @@ impl WanReport {
     /// A table of each load test's throughput and latency.
     pub fn runs_table(&self) -> Table {
         let run_headers = ["store", "workload", "pace", "op/s", "MB/s"];
-        let operation_headers = ["operation", "calls", "p50 ms", "p90", "p99", "max", "p50 / R", "failed"];
+        let operation_headers = [
+            "operation",
+            "calls",
+            "p50 ms",
+            "p90",
+            "p99",
+            "max",
+            "first byte p50",
+            "first byte p99",
+            "p50 / R",
+            "kB between sites",
+            "failed",
+        ];
         let mut table = Table::new(run_headers.into_iter().chain(operation_headers).map(str::to_owned));
         for run in &self.runs {
             let mut first = vec![
@@ -289,8 +318,30 @@ impl WanReport {
             for (name, stats) in &run.operations {
                 let mut row = std::mem::replace(&mut first, vec![String::new(); 5]);
                 row.extend([name.clone(), stats.calls.to_string()]);
-                row.extend([stats.p50_ms, stats.p90_ms, stats.p99_ms, stats.max_ms].map(short));
-                row.extend([self.in_round_trips(stats.p50_ms), stats.errors.to_string()]);
+                let times = [stats.p50_ms, stats.p90_ms, stats.p99_ms, stats.max_ms]
+                    .map(|ms| (stats.calls > 0).then_some(ms));
+                let times = times.into_iter().chain([stats.first_byte_p50_ms, stats.first_byte_p99_ms]);
+                row.extend(times.map(|ms| ms.map_or("-".to_owned(), short)));
+                let round_trips =
+                    if stats.calls > 0 { self.in_round_trips(stats.p50_ms) } else { "-".to_owned() };
+                row.extend([round_trips, kb_between_sites(stats), stats.errors.to_string()]);
+                table.row(row);
+            }
+        }
+        table
+    }
+
+    pub(super) fn searches_table(&self) -> Table {
+        let mut table =
+            Table::new(["store", "requests/s", "p99 ms", "bound ms", "failed", "result"].map(str::to_owned));
+        for search in &self.searches {
+            for step in &search.steps {
+                let mut row = vec![search.store.clone()];
+                row.extend([step.rate, step.p99_ms, search.bound_ms].map(short));
+                row.extend([
+                    step.failed.to_string(),
+                    if step.passed { "passed" } else { "too high" }.to_owned(),
+                ]);
                 table.row(row);
             }
         }
@@ -301,7 +352,6 @@ impl WanReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::LatencyStats;
     use hdrhistogram::Histogram;
 
     #[test]

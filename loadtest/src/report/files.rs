@@ -10,6 +10,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
+/// Where a run's own messages go.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Console {
+    Stdout,
+    /// Leaves the standard output to a user's program.
+    Stderr,
+}
+
+impl Console {
+    pub(crate) fn line(self, text: impl std::fmt::Display) {
+        match self {
+            Self::Stdout => println!("{text}"),
+            Self::Stderr => eprintln!("{text}"),
+        }
+    }
+}
+
 /// Where a result goes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Output {
@@ -51,24 +68,32 @@ impl Output {
 
     /// Prints a result's answers, and saves it.
     pub(crate) fn write(&self, result: &impl Serialize) -> Result<()> {
+        self.write_to(Console::Stdout, result)
+    }
+
+    pub(crate) fn write_to(&self, console: Console, result: &impl Serialize) -> Result<()> {
         let json = serde_json::to_string_pretty(result)?;
         let report = parse(&json);
         for (question, answers) in report.iter().flat_map(WanReport::questions) {
-            println!("\n{}", printable(question));
+            console.line(format_args!("\n{}", printable(question)));
             for answer in answers {
-                println!("  {:?}: {}", answer.basis, printable(&answer.text));
+                console.line(format_args!("  {:?}: {}", answer.basis, printable(&answer.text)));
             }
         }
-        save(self.json.as_deref(), &json)?;
-        self.html.as_deref().map_or(Ok(()), |path| save(Some(path), &page(&report?)))
+        save_to(console, self.json.as_deref(), &json)?;
+        self.html.as_deref().map_or(Ok(()), |path| save_to(console, Some(path), &page(&report?)))
     }
 }
 
 /// Writes a result file, if a path was given.
 pub(crate) fn save(path: Option<&Path>, text: &str) -> Result<()> {
+    save_to(Console::Stdout, path, text)
+}
+
+fn save_to(console: Console, path: Option<&Path>, text: &str) -> Result<()> {
     let Some(path) = path else { return Ok(()) };
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    println!("written to {}", path.display());
+    console.line(format_args!("written to {}", path.display()));
     Ok(())
 }
 

@@ -29,6 +29,14 @@ pub struct LatencyStats {
     pub max_ms: f64,
     /// The latency at each percentile from 0 to 100.
     pub curve_ms: Vec<f64>,
+    /// The time to the first byte of downloads under load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_byte_p50_ms: Option<f64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_byte_p99_ms: Option<f64>,
+    /// Per call, with packet headers and without the idle traffic. Known only on an emulated network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_between_sites: Option<f64>,
 }
 
 impl LatencyStats {
@@ -37,8 +45,6 @@ impl LatencyStats {
         let at = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1000.0;
         Self {
             calls: histogram.len(),
-            errors: 0,
-            error_kinds: BTreeMap::new(),
             min_ms: if histogram.is_empty() { 0.0 } else { histogram.min() as f64 / 1000.0 },
             mean_ms: histogram.mean() / 1000.0,
             p50_ms: at(0.5),
@@ -46,6 +52,7 @@ impl LatencyStats {
             p99_ms: at(0.99),
             max_ms: histogram.max() as f64 / 1000.0,
             curve_ms: (0..=100).map(|percent| at(f64::from(percent) / 100.0)).collect(),
+            ..Self::default()
         }
     }
 }
@@ -57,6 +64,9 @@ pub struct Run {
     pub workload: String,
     /// The load mode, such as `closed, 16 clients` or `open, 100/s`.
     pub pace: String,
+    /// The sizes and requests of a mixed load.
+    #[serde(default)]
+    pub shape: String,
     pub seconds: f64,
     pub operations: BTreeMap<String, LatencyStats>,
     pub ops_per_second: f64,
@@ -72,6 +82,33 @@ pub struct Run {
     pub marks: Vec<RunEvent>,
     #[serde(default)]
     pub verdicts: Vec<String>,
+}
+
+impl Run {
+    pub(crate) fn set_bytes_between_sites(&mut self, per_call: &BTreeMap<&str, f64>) {
+        for (name, stats) in &mut self.operations {
+            stats.bytes_between_sites = per_call.get(name.as_str()).copied();
+        }
+    }
+}
+
+/// A search for the highest request rate at which none fails and the 99th percentile is within a bound.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RateSearch {
+    pub store: String,
+    pub bound_ms: f64,
+    /// Requests per second. `None` if no rate has passed.
+    pub highest_rate: Option<f64>,
+    pub steps: Vec<RateStep>,
+}
+
+/// One rate that a search has tried.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct RateStep {
+    pub rate: f64,
+    pub p99_ms: f64,
+    pub failed: u64,
+    pub passed: bool,
 }
 
 /// One second of a run.

@@ -1,5 +1,6 @@
 //! What a report says about the emulated network.
 
+use super::chart::short;
 use super::table::Table;
 use serde::{Deserialize, Serialize};
 
@@ -96,6 +97,33 @@ pub struct Link {
     pub to: String,
     #[serde(flatten)]
     pub counter: Counter,
+}
+
+/// Bytes that passed from one site to another, with packet headers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Line {
+    pub from: String,
+    pub to: String,
+    pub bytes: u64,
+}
+
+/// The traffic of a cluster without requests.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Idle {
+    pub seconds: f64,
+    /// Of all lines together.
+    pub bytes_per_second: f64,
+    pub lines: Vec<Line>,
+}
+
+/// A table of the lines between sites, which carried their bytes in `seconds`.
+pub(crate) fn lines_table(lines: &[Line], seconds: f64) -> Table {
+    let mut table = Table::new(["from", "to", "kB", "kB/s"].map(str::to_owned));
+    for Line { from, to, bytes } in lines {
+        let kb = *bytes as f64 / 1e3;
+        table.row(vec![from.clone(), to.clone(), short(kb), short(kb / seconds.max(1e-3))]);
+    }
+    table
 }
 
 /// A table of round trips.

@@ -1,9 +1,10 @@
 //! Renders one run, or several side by side, as a self-contained HTML page. All text passes through [`Page::text`] or is escaped by a table or chart.
 
 use super::chart::{COLOURS, Frame, Line, escape, lines, short};
+use super::differences::differences;
 use super::document::WanReport;
 use super::load::{Run, Second};
-use super::network::paths_table;
+use super::network::{lines_table, paths_table};
 use super::result::cases_table;
 use super::series::{self, Series};
 use super::table::Table;
@@ -28,6 +29,8 @@ pub(super) fn render(reports: &[WanReport]) -> String {
     page.text("title", &heading).raw("<main>").text("h1", &heading);
     if let [only] = reports {
         page.summary(only);
+    } else {
+        page.differences(reports);
     }
     page.side_by_side(reports, &all);
     for (number, report) in (1..).zip(reports) {
@@ -44,7 +47,7 @@ pub(super) fn render(reports: &[WanReport]) -> String {
 
 fn title(report: &WanReport) -> String {
     let kind = match report.workload.as_str() {
-        "rehearse" => "Rehearsal of",
+        "rehearse" | "exec" => "Rehearsal of",
         "measure" | "bench" | "compare" => "Measurement of",
         "soak" => "Soak test on",
         "latency" => "Latency on",
@@ -104,14 +107,7 @@ impl Page {
                 "R, one round trip",
                 (report.round_trip_ms > 0.0).then(|| format!("{} ms", short(report.round_trip_ms))),
             ),
-            (
-                "network",
-                Some(if report.network.is_empty() {
-                    "real".into()
-                } else {
-                    format!("emulated: {}", report.network)
-                }),
-            ),
+            ("network", Some(report.describe_network())),
             (
                 "machine of the load tester",
                 Some(format!("{} cores, {} GiB, {}", machine.cores, machine.memory_mib >> 10, machine.cpu)),
@@ -130,6 +126,16 @@ impl Page {
                     .text("span", &answer.text)
                     .raw("</p>");
             }
+        }
+    }
+
+    fn differences(&mut self, reports: &[WanReport]) {
+        let table = differences(reports);
+        self.text("h2", "How the runs differ");
+        if table.is_empty() {
+            self.text("p", "Their reports record the same conditions.");
+        } else {
+            self.raw("<div class=prose>").raw(&table.html()).raw("</div>");
         }
     }
 
@@ -188,8 +194,17 @@ impl Page {
             self.raw("</div></details>");
         }
         self.table("Calls under load", &report.runs_table());
+        for program in &report.programs {
+            let title = format!("Bytes on each link during {}", program.name);
+            self.table(&title, &lines_table(&program.lines, program.seconds));
+        }
+        self.table("Search for the highest rate", &report.searches_table());
         self.table("Transfers", &report.transfers_table());
         self.table("Bytes between sites, with packet headers", &report.traffic_table());
+        if let Some(idle) = &report.idle {
+            let title = format!("Bytes of the idle cluster in {} s", short(idle.seconds));
+            self.table(&title, &lines_table(&idle.lines, idle.seconds));
+        }
         for (store, cases) in &report.benchmarks {
             self.table(&format!("Cases of {store}"), &cases_table(cases));
         }
@@ -200,12 +215,30 @@ impl Page {
         self.table("CPU and memory", &processes_table(report));
         self.table("Traffic of all stores, with packet headers", &links_table(report));
         self.table("Round trips from the client", &paths_table(&report.paths));
+        if !report.routes.is_empty() {
+            self.text("h2", "Routes that are not dialled directly");
+            for route in &report.routes {
+                self.text("p", route);
+            }
+        }
     }
 
     fn timeline(&mut self, run: &Run, series: usize) {
         let Run { store, workload, pace, ops_per_second, mb_per_second, retried, failed, .. } = run;
         self.text("h2", &format!("Over time: {workload} on {store}"));
-        self.text("p", &format!("Loop: {pace}. {ops_per_second:.1} requests/s, {mb_per_second:.1} MB/s; {retried} needed a second attempt, {failed} failed."));
+        let rates = format!("{ops_per_second:.1} requests/s, {mb_per_second:.1} MB/s");
+        // A user's program has a pace and retries of its own.
+        if pace.is_empty() {
+            self.text("p", &format!("{rates}; {failed} failed."));
+        } else {
+            self.text(
+                "p",
+                &format!("Loop: {pace}. {rates}; {retried} needed a second attempt, {failed} failed."),
+            );
+        }
+        if !run.shape.is_empty() {
+            self.text("p", &format!("{}.", run.shape));
+        }
         for verdict in &run.verdicts {
             self.text(if verdict.starts_with("FAIL") { "p class=bad" } else { "p class=dim" }, verdict);
         }
@@ -253,20 +286,32 @@ impl Page {
             (
                 !report.operations.is_empty(),
                 "Single calls are sent one at a time after a warm-up, and stores take turns. Objects have 1 KiB unless a size is named. A bar ends at the mean, \
-                 and its line goes from the minimum to the maximum. Each chart has its own axis.",
+                 and the line below it marks the minimum, the 99th percentile and the maximum. Each chart has its own axis.",
             ),
             (
-                !report.runs.is_empty(),
+                report.idle.is_some() && report.programs.is_empty(),
+                "Bytes between sites include packet headers and late copies, and count twice where a bridge carries them. They are counted in \
+                 separate calls, one at a time, less the idle traffic, whose variation makes about 1 kB uncertain. Those of a multipart step \
+                 or a poll include the requests that prepare and end it.",
+            ),
+            (
+                report.network != "packets",
+                "The bytes between sites are not known, because only an emulated network of packets shows them.",
+            ),
+            (
+                !report.searches.is_empty(),
+                "The search runs each rate for 5 s, with at most 512 requests in flight. Queues absorb some overload for that long.",
+            ),
+            (
+                !report.runs.is_empty() && report.programs.is_empty(),
                 "Under load, a failed request is retried once. In an open loop, its latency counts from when it was due.",
             ),
             (
                 !report.benchmarks.is_empty(),
                 "Each client sends its next request when the last was answered; c16 means 16 clients. Charts show the median of all rounds.",
             ),
-            (
-                true,
-                "The content cannot be compressed. This page contains its data as JSON, and no credentials.",
-            ),
+            (report.programs.is_empty(), "The content cannot be compressed."),
+            (true, "This page contains its data as JSON, and no credentials."),
         ];
         self.text("h2", "Method");
         for text in report

@@ -2,7 +2,7 @@
 
 use super::chart::{Bar, Group, bars, short};
 use super::document::WanReport;
-use super::load::{Run, median};
+use super::load::{LatencyStats, Run, median};
 use super::result::{Case, ratio};
 use super::table::Table;
 
@@ -48,9 +48,14 @@ impl Figures {
         }
     }
 
+    /// Values below this share one chart. A few kB are within the noise of the idle traffic.
+    fn floor(&self) -> f64 {
+        if self.unit.starts_with("kB") { 10.0 } else { 1e-3 }
+    }
+
     /// As many charts as it takes to show each bar at a readable length. None is clipped.
     pub(super) fn charts(&self, round_trip_ms: f64) -> String {
-        let longest = |group: &Group| group.bars.iter().map(|bar| bar.max).fold(1e-3, f64::max);
+        let longest = |group: &Group| group.bars.iter().map(|bar| bar.max).fold(self.floor(), f64::max);
         let (mut rest, mut html) = (self.groups.clone(), String::new());
         while let Some(shortest) = rest.iter().map(longest).reduce(f64::min) {
             let groups: Vec<_> =
@@ -66,10 +71,17 @@ impl Figures {
     }
 }
 
-pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 4] {
-    let [mut calls, mut loaded, mut bytes, mut requests] = [
+/// The rounds of one workload are numbered after a space.
+fn workload_of(run: &Run) -> &str {
+    run.workload.split(' ').next().unwrap_or_default()
+}
+
+pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 6] {
+    let [mut calls, mut loaded, mut first_byte, mut traffic, mut bytes, mut requests] = [
         ("Mean latency of single calls", "mean ms"),
         ("Median latency under load", "median ms"),
+        ("Median time to the first byte under load", "first byte ms"),
+        ("Bytes between sites for each call", "kB between sites"),
         ("Throughput", "MB/s"),
         ("Request rate", "per second"),
     ]
@@ -88,6 +100,9 @@ pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 4] {
                         max: stats.max_ms,
                     },
                 );
+                if let Some(bytes) = stats.bytes_between_sites {
+                    traffic.add(&operation.name, plain(bytes / 1e3));
+                }
             }
         }
         for transfer in report
@@ -97,17 +112,35 @@ pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 4] {
         {
             bytes.add(&transfer.name, plain(transfer.mb_per_second()));
         }
-        let runs = || report.runs.iter().filter(|run| run.store == *store && all.len() > 1);
-        if let Some(Run { workload, operations, .. }) = runs().next() {
-            // The rounds of one workload are numbered.
-            let workload = workload.split(' ').next().unwrap_or_default();
-            requests.add(workload, plain(median(runs().map(|run| run.ops_per_second).collect())));
-            for (name, _) in operations.iter().filter(|(_, stats)| stats.calls > 0) {
-                loaded.add(
-                    &format!("{workload}: {name}"),
-                    plain(median(runs().filter_map(|run| Some(run.operations.get(name)?.p50_ms)).collect())),
-                );
+        // A single run of the load tester's own has its timeline instead.
+        let is_charted = all.len() > 1 || !report.programs.is_empty();
+        for first in report.runs.iter().filter(|run| run.store == *store && is_charted) {
+            let workload = workload_of(first);
+            let runs =
+                || report.runs.iter().filter(|run| run.store == *store && workload_of(run) == workload);
+            if all.len() > 1 {
+                requests.add(workload, plain(median(runs().map(|run| run.ops_per_second).collect())));
             }
+            for (name, stats) in first.operations.iter().filter(|(_, stats)| stats.calls > 0) {
+                let label = format!("{workload}: {name}");
+                let of_rounds = |value: fn(&LatencyStats) -> Option<f64>| {
+                    plain(median(runs().filter_map(|run| value(run.operations.get(name)?)).collect()))
+                };
+                loaded.add(&label, of_rounds(|stats| Some(stats.p50_ms)));
+                if stats.first_byte_p50_ms.is_some() {
+                    first_byte.add(&label, of_rounds(|stats| stats.first_byte_p50_ms));
+                }
+                if let Some(bytes) = stats.bytes_between_sites {
+                    traffic.add(&label, plain(bytes / 1e3));
+                }
+            }
+        }
+        for search in report.searches.iter().filter(|search| search.store == *store && all.len() > 1) {
+            let name = format!("highest within {} ms", short(search.bound_ms));
+            requests.add(&name, plain(search.highest_rate.unwrap_or(0.0)));
+        }
+        if let Some(idle) = report.idle.as_ref().filter(|_| report.stores().len() == 1 && all.len() > 1) {
+            traffic.add("one idle second", plain(idle.bytes_per_second / 1e3));
         }
         let cases = || report.benchmarks.get(store).into_iter().flatten().filter(|case| case.ops > 0);
         for case in cases() {
@@ -122,7 +155,7 @@ pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 4] {
             }
         }
     }
-    [calls, loaded, bytes, requests]
+    [calls, loaded, first_byte, traffic, bytes, requests]
 }
 
 /// The figures that several series have, with their ratios to the first series.
@@ -152,7 +185,7 @@ pub(crate) fn comparison(reports: &[WanReport]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{LatencyStats, Operation};
+    use crate::report::Operation;
 
     #[test]
     fn ratios_are_to_the_first_series_and_use_the_median_of_rounds() {

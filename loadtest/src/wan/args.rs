@@ -2,8 +2,8 @@
 
 use super::hayloft::Setup;
 use super::session::Stores;
-use crate::load::LatencyOptions;
-use crate::report::files::Output;
+use crate::load::{LatencyOptions, Shape};
+use crate::report::files::{Console, Output};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
@@ -52,6 +52,8 @@ pub struct WanArgs {
     /// Number of objects in `mixed` and `website`, or of items in `k2v`.
     #[arg(long, default_value_t = 1000)]
     pub(super) objects: u32,
+    #[command(flatten)]
+    pub(super) shape: Shape,
     /// Number of keys in `listing`.
     #[arg(long, default_value_t = 100_000)]
     pub(super) keys: u32,
@@ -117,6 +119,7 @@ impl WanArgs {
         Stores {
             dir: self.dir.as_deref(),
             seed: self.seed,
+            console: Console::Stdout,
             hayloft: (!self.without_hayloft).then_some(setup),
             peers: &self.peers,
         }

@@ -3,12 +3,13 @@
 use super::args::{WanArgs, Workload};
 use super::emulator::Emulator;
 use super::isolation::isolate;
+use super::route_check::await_routes;
 use super::session::Session;
 use super::store::Store;
 use super::topology::Topology;
 use super::{accuracy, loads, netns, priority, probe, proxy, script, transfers};
 use crate::faults;
-use crate::load::{Kind, Subject, measure, measure_traffic};
+use crate::load::{Kind, Meter, Subject, measure_into, measure_traffic};
 use crate::report::document::WanReport;
 use crate::report::{files, printable};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -37,6 +38,18 @@ pub fn isolate_unless_root(args: &WanArgs) {
 /// Runs the command `wan`.
 pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     ensure!(args.seconds > 0.0, "--seconds must be above 0");
+    ensure!(
+        args.workload == Workload::Mixed || !args.shape.changes_requests(),
+        "--sizes, --mix and --range-size need `--workload mixed`"
+    );
+    let is_load = !matches!(
+        args.workload,
+        Workload::Accuracy | Workload::Latency | Workload::Bytes | Workload::Transfers
+    );
+    ensure!(
+        args.shape.latency_bound.is_none() || is_load && args.events.is_empty(),
+        "--latency-bound needs a load without events, such as `--workload mixed`"
+    );
     args.output.check()?;
     let mut topology = Topology::load(&args.topology)?;
     args.sysctl.iter().try_for_each(|setting| topology.set(setting))?;
@@ -79,6 +92,16 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     }
 }
 
+/// Starts the stores, and measures their idle traffic.
+async fn start(env: &Env, args: &WanArgs, emulator: Emulator, workload: &str) -> Result<(Session, Meter)> {
+    let mut session = Session::start(env, &args.stores(), emulator, workload).await?;
+    if !args.without_hayloft && !session.emulator.topology().routes.is_empty() {
+        await_routes(env, &session).await?;
+    }
+    let meter = session.measure_idle(env).await;
+    Ok((session, meter))
+}
+
 /// The stores to benchmark, each with a client.
 fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
     let subject = |store: &Store| {
@@ -89,7 +112,7 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
 
 /// Runs the `bytes` workload, which measures the cross-site traffic of each operation.
 async fn run_bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
-    let session = Session::start(env, &args.stores(), emulator, "bytes").await?;
+    let (session, _) = start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
     let traffic = measure_traffic(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
     let report = session.stop(traffic.is_ok()).await?;
@@ -102,7 +125,7 @@ async fn run_bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> 
 async fn run_transfers(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     ensure!(args.events.is_empty(), "the workload transfers stops and starts nodes itself: remove --event");
     let plan = transfers::Plan::new(emulator.topology())?;
-    let mut session = Session::start(env, &args.stores(), emulator, "transfers").await?;
+    let (mut session, _) = start(env, args, emulator, "transfers").await?;
     let outcome = transfers::run(env, &mut session, &plan, args.mib << 20).await;
     println!("\n{}", session.report.transfers_table());
     let report = session.stop(matches!(outcome, Ok(true))).await?;
@@ -113,11 +136,13 @@ async fn run_transfers(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<
 
 /// Runs the `latency` workload, which measures each S3 operation on every store.
 async fn run_latency(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
-    let session = Session::start(env, &args.stores(), emulator, "latency").await?;
+    let (mut session, meter) = start(env, args, emulator, "latency").await?;
     let subjects = subjects(env, &session)?;
-    let operations = measure(env, &subjects, &args.latency_options()).await;
-    let report = session.stop(operations.is_ok()).await?;
-    let report = WanReport { operations: operations?, ..report };
+    let outcome =
+        measure_into(env, &subjects, &args.latency_options(), Some(&meter), &mut session.report.operations)
+            .await;
+    let report = session.stop(outcome.is_ok()).await?;
+    outcome?;
     println!(
         "\nR, one round trip to the replica that completes a quorum: {:.1} ms (mean)",
         report.round_trip_ms
@@ -137,9 +162,8 @@ async fn run_load(
     if let Some(last) = events.last() {
         ensure!(last.at.as_secs_f64() < args.seconds, "an event comes after the end: raise --seconds");
     }
-    let mut session =
-        Session::start(env, &args.stores(), emulator, &format!("{kind:?}").to_lowercase()).await?;
-    let outcome = loads::run(env, args, &mut session, kind, events).await;
+    let (mut session, meter) = start(env, args, emulator, &format!("{kind:?}").to_lowercase()).await?;
+    let outcome = loads::run(&meter, args, &mut session, kind, events).await;
     println!("\n{}", session.report.runs_table());
     let report = session.stop(matches!(outcome, Ok(true))).await?;
     args.output.write(&report)?;

@@ -10,12 +10,13 @@ use super::priority;
 use super::script::Action;
 use super::topology::Topology;
 use super::wire::{MAX_PACKET, packet_info, syn_ports};
-use crate::report::network::{Counter, Lateness};
+use crate::report::network::{Counter, Lateness, Line};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -115,6 +116,33 @@ impl Emulator {
     /// Bytes that passed from one zone to another so far.
     pub fn cross_zone_bytes(&self) -> u64 {
         self.sent_to_other_zones(|_| true)
+    }
+
+    /// [`Self::cross_zone_bytes`] for a caller that cannot borrow the emulator.
+    pub(super) fn cross_zone_counter(&self) -> Arc<dyn Fn() -> u64 + Send + Sync> {
+        let (shared, pairs) = (Arc::clone(&self.shared), self.cross_zone_pairs().collect::<Vec<_>>());
+        Arc::new(move || {
+            let network = shared.network.lock();
+            pairs.iter().map(|&(from, to)| network.counter(from, to).bytes).sum()
+        })
+    }
+
+    fn cross_zone_pairs(&self) -> impl Iterator<Item = (usize, usize)> {
+        let hosts = &self.topology.hosts;
+        let pairs = (0..hosts.len()).flat_map(|from| (0..hosts.len()).map(move |to| (from, to)));
+        pairs.filter(|&(from, to)| hosts[from].zone != hosts[to].zone)
+    }
+
+    /// The bytes from each zone to each other since [`Self::counters`] returned `before`.
+    pub(super) fn lines_since(&self, before: &[Counter]) -> Vec<Line> {
+        let (hosts, now, mut zones) = (&self.topology.hosts, self.counters(), BTreeMap::<_, u64>::new());
+        for (from, to) in self.cross_zone_pairs() {
+            let pair = from * hosts.len() + to;
+            *zones.entry((&hosts[from].zone, &hosts[to].zone)).or_default() +=
+                now[pair].since(&before[pair]).bytes;
+        }
+        let used = zones.into_iter().filter(|(_, bytes)| *bytes > 0);
+        used.map(|((from, to), bytes)| Line { from: from.clone(), to: to.clone(), bytes }).collect()
     }
 
     /// Waits for a `period` in which at most `max_bytes` pass between zones.

@@ -51,14 +51,6 @@ pub(super) fn socket_address(host: usize, port: u16) -> String {
     format!("{}:{port}", Topology::address(host))
 }
 
-/// The hosts that have `role`, starting with the hosts in the client's zone.
-pub(super) fn nearest_first(topology: &Topology, role: HostRole) -> Vec<usize> {
-    let client_zone = &topology.hosts[topology.client()].zone;
-    let mut hosts = topology.with_role(role);
-    hosts.sort_by_key(|host| (topology.hosts[*host].zone != *client_zone, topology.round_trip(*host)));
-    hosts
-}
-
 fn roster_file(host_dir: &Path, role: Role) -> PathBuf {
     host_dir.join(format!("{}.roster", role.name()))
 }
@@ -181,7 +173,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
         let daemon = Daemon::new(format!("storage {}", spec.name), &storage, arguments, log);
         daemons.push(daemon.on(host, emulator.command_prefix(host)));
     }
-    let gateways = nearest_first(topology, HostRole::Gateway);
+    let gateways = topology.nearest_first(HostRole::Gateway);
     for &host in &gateways {
         let host_dir = create_host_dir(dir, &topology.hosts[host])?;
         let config = host_dir.join("gateway.toml");
@@ -273,8 +265,7 @@ mod tests {
 
     #[test]
     fn the_gateway_in_the_clients_zone_comes_first() {
-        let topology = Topology::load("europe").unwrap();
-        assert_eq!(nearest_first(&topology, HostRole::Gateway)[0], 0);
-        assert_eq!(nearest_first(&topology, HostRole::Gateway).len(), 5);
+        let gateways = Topology::load("europe").unwrap().nearest_first(HostRole::Gateway);
+        assert_eq!((gateways[0], gateways.len()), (0, 5));
     }
 }

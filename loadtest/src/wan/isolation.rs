@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 /// Set for the program inside the namespaces.
-const MARKER: &str = "HLW_ISOLATED";
+pub(super) const MARKER: &str = "HLW_ISOLATED";
 const SETUP: &str = r#"mount -n -t tmpfs none /run && ip link set lo up && exec "$@""#;
 const TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("unshare", "util-linux"), ("setpriv", "util-linux"), ("mount", "mount")];

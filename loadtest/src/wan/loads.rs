@@ -4,7 +4,7 @@ use super::args::WanArgs;
 use super::script::{Action, Event};
 use super::session::Session;
 use crate::faults;
-use crate::load::{self, Kind, LoadMode, Plan, Sample, Scale, Target, WorkloadGenerator};
+use crate::load::{self, Kind, LoadMode, Meter, Plan, Sample, Scale, Target, WorkloadGenerator};
 use crate::report::RunEvent;
 use anyhow::Result;
 use hayloft_common::env::Env;
@@ -19,12 +19,13 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Runs the load of `kind` on each store, and adds the outcome to the report. Returns whether Hayloft passed [`load::evaluate`].
 pub(super) async fn run(
-    env: &Env,
+    meter: &Meter,
     args: &WanArgs,
     session: &mut Session,
     kind: Kind,
     events: &[Event],
 ) -> Result<bool> {
+    let env = &meter.env;
     let scale = Scale { objects: args.objects, keys: args.keys, volumes: args.volumes };
     let load_mode = args.rate.map_or(LoadMode::Closed(args.clients), LoadMode::Open);
     let plan = Plan {
@@ -46,9 +47,11 @@ pub(super) async fn run(
                 kind,
                 scale,
                 &format!("{kind:?}-{:x}/", env.random_u64()).to_lowercase(),
-            );
+            )
+            .with_shape(&args.shape);
             println!("{name}: writing {} objects and items", work.preload_ops().len());
             load::fill(&target.preferring(0), &work).await?;
+            let bytes_between_sites = meter.of_workload(&target, &work).await?;
             println!("{name}: load for {} s ({load_mode})", args.seconds);
             let (samples, errors, marks) =
                 run_with_events(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref()))
@@ -63,9 +66,14 @@ pub(super) async fn run(
             run.store.clone_from(&name);
             let label = format!("{kind:?}").to_lowercase();
             run.workload = if args.repeats > 1 { format!("{label} {}", repeat + 1) } else { label };
-            run.pace = load_mode.to_string();
+            (run.pace, run.shape) = (load_mode.to_string(), work.describe_shape());
+            run.set_bytes_between_sites(&bytes_between_sites);
             (run.error_kinds, run.marks, run.verdicts) = (errors, marks, verdicts);
+            let first_rate = run.ops_per_second;
             session.report.runs.push(run);
+            if let Some(bound) = args.shape.latency_bound.filter(|_| repeat == 0) {
+                load::search_rate((&name, &target), &work, (first_rate, bound), &mut session.report).await?;
+            }
             tokio::time::sleep(SETTLE_TIME).await;
         }
     }

@@ -1,6 +1,6 @@
 //! Emulates a wide-area network at packet level on one machine, to benchmark real daemons under latency, loss and rate limits.
 //!
-//! `model`, `pipe`, `topology`, `script` and `wire` describe and model the network. `netns` creates a network namespace and a TUN device for each
+//! `model`, `pipe`, `topology`, `route`, `script` and `wire` describe and model the network. `netns` creates a network namespace and a TUN device for each
 //! host, which needs root or `isolation`. `emulator` moves packets between the devices.
 
 mod accuracy;
@@ -8,19 +8,24 @@ mod args;
 mod coding;
 mod command;
 mod emulator;
+mod exec;
 mod hayloft;
+mod idle;
 mod isolation;
 mod loads;
 mod model;
 mod nat;
 mod netns;
 mod operator;
+mod outage;
 mod peers;
 mod pipe;
 mod priority;
 mod probe;
 mod proxy;
 mod rehearsal;
+mod route;
+mod route_check;
 mod script;
 mod session;
 mod soak;
@@ -37,6 +42,7 @@ pub use args::WanArgs;
 pub(crate) use coding::measure as measure_coding;
 pub use command::{WanPageArgs, WanSinkArgs, isolate_unless_root, run, run_page, run_sink};
 pub use emulator::Emulator;
+pub use exec::ProgramFailed;
 pub use isolation::isolate;
 pub use model::{Arrival, Network, Node, PacketInfo, PathProperties};
 pub use netns::unsupported_reason;

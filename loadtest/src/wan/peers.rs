@@ -1,7 +1,7 @@
 //! Starts other stores on the emulated network, to compare Hayloft with. Each storage host runs one node.
 
 use super::emulator::Emulator;
-use super::hayloft::{nearest_first, socket_address};
+use super::hayloft::socket_address;
 use super::store::Store;
 use super::topology::HostRole;
 use crate::peer::{Garage, GarageNode, Running, start_minio_on};
@@ -31,7 +31,7 @@ pub(super) async fn start(
         s3: socket_address(host, S3_PORT),
         admin: socket_address(host, ADMIN_PORT),
     };
-    let hosts = nearest_first(topology, HostRole::Storage).into_iter();
+    let hosts = topology.nearest_first(HostRole::Storage).into_iter();
     let Running { daemons, settings } = match name {
         "garage" => {
             Garage {

@@ -1,6 +1,9 @@
 //! The `rehearse` command: what an application sees on a topology, what happens while each site is down, and how long a refill takes.
 
-use super::script::Action;
+use super::exec::{self, ExecArgs, Launcher};
+use super::idle::BUSY_BYTES_PER_HOST;
+use super::outage::SiteFault;
+use super::route_check::await_routes;
 use super::session::Session;
 use super::topology::{HostRole, Topology};
 use crate::interrupt::interruptible;
@@ -9,8 +12,10 @@ use crate::load::{Sample, Subject};
 use crate::peer::{output, wait};
 use crate::report::chart::short;
 use crate::report::document::{Basis, Transfer};
-use crate::report::files::Output;
+use crate::report::files::{Console, Output};
 use crate::report::load::median;
+use crate::report::printable;
+use crate::report::program::Outage;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -43,6 +48,8 @@ pub struct RehearseArgs {
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
+    exec: ExecArgs,
+    #[command(flatten)]
     survey: Survey,
     #[command(flatten)]
     output: Output,
@@ -50,20 +57,31 @@ pub struct RehearseArgs {
 
 /// Runs the command `rehearse`.
 pub async fn rehearse(env: &Env, args: &RehearseArgs) -> Result<()> {
-    let (topology, files) = (Topology::load(&args.topology)?, args.output.or_default("hayloft-report.html")?);
+    let (mut topology, files) =
+        (Topology::load(&args.topology)?, args.output.or_default("hayloft-report.html")?);
+    if let Some(zone) = &args.exec.at {
+        topology.move_client(zone).context("--at")?;
+    }
     let mut sites = topology.zones();
     sites.retain(|zone| topology.hosts.iter().any(|host| host.zone == *zone && host.has_node()));
-    for site in &args.site {
+    let named = args.site.iter().map(|site| ("--site", site));
+    for (option, site) in named.chain(args.exec.cut.iter().map(|site| ("--cut", site))) {
         ensure!(
             sites.contains(&site.as_str()),
-            "--site: no node is in a zone {site}; the sites are {}",
+            "{option}: no node is in a zone {site}; the sites are {}",
             sites.join(", ")
         );
     }
     sites.retain(|zone| args.site.is_empty() || args.site.iter().any(|site| site == zone));
-    let mut session =
-        Session::of_hayloft(env, &topology, "rehearse", args.dir.as_deref(), "", BYTES_PER_NODE).await?;
+    let launcher = (!args.exec.commands.is_empty()).then(Launcher::detect).transpose()?;
+    let kind = if launcher.is_some() { ("exec", Console::Stderr) } else { ("rehearse", Console::Stdout) };
+    let needed =
+        BYTES_PER_NODE + args.survey.workload("").objects().iter().map(|(_, size)| size).sum::<u64>();
+    let mut session = Session::of_hayloft(env, &topology, kind, args.dir.as_deref(), "", needed).await?;
     session.report.label.clone_from(&args.survey.label);
+    if let Some(launcher) = &launcher {
+        return exec::run(env, session, launcher, &args.exec, &files).await;
+    }
     session.report.method.extend([
         "A new, encrypted cluster runs with default settings and the standard storage class. The client uses only its nearest gateway.",
         "A request that waits until a site returns has not succeeded during the outage, but is not listed as an error.",
@@ -75,18 +93,28 @@ pub async fn rehearse(env: &Env, args: &RehearseArgs) -> Result<()> {
 }
 
 async fn run(env: &Env, session: &mut Session, survey: &Survey, sites: &[&str]) -> Result<()> {
+    await_routes(env, session).await?;
+    let meter = session.measure_idle(env).await;
     let store = &session.stores[0];
-    store.operator()?.wait_until_healthy().await?;
     let subject = Subject { name: store.name.clone(), target: store.target(env, 1, Duration::from_mins(2))? };
-    survey.run(&subject, &mut session.report).await?;
+    survey.run(&subject, Some(&meter), &mut session.report).await?;
     ensure!(
         !session.report.has_errors(),
         "requests have failed while all sites were up: see the report's errors"
     );
-    let mut timeline =
-        Timeline::prepare(&subject.name, store.target(env, 1, REQUEST_TIMEOUT)?, survey.rate).await?;
+    let (target, work) = (store.target(env, 1, REQUEST_TIMEOUT)?, survey.workload("mixed/"));
+    let mut timeline = Timeline::prepare(&subject.name, target, work, survey.rate, Some(&meter)).await?;
+    survey.search(&timeline, &mut session.report).await?;
     for site in sites {
-        outage(env, session, &mut timeline, site).await?;
+        let fault = SiteFault::new(session.emulator.topology(), site);
+        let outcome = outage(env, session, &mut timeline, &fault).await?;
+        // The status counts on no connection that could not be opened again.
+        let is_fragile = outcome.served > 0 && !fault.direct_links.is_empty();
+        session.report.outages.push(outcome);
+        if is_fragile {
+            let outcome = outage(env, session, &mut timeline, &fault.breaking_direct_links()).await?;
+            session.report.outages.push(Outage { breaks_direct_connections: true, ..outcome });
+        }
     }
     timeline.finish(&mut session.report)?;
     for site in sites {
@@ -97,68 +125,76 @@ async fn run(env: &Env, session: &mut Session, survey: &Survey, sites: &[&str]) 
 
 /// Waits for the copies that follow an acknowledged write.
 async fn settle(session: &Session) -> Result<()> {
-    const BUSY_BYTES_PER_HOST: u64 = 8_000;
     let busy = BUSY_BYTES_PER_HOST * session.emulator.topology().hosts.len() as u64;
     session.emulator.wait_until_idle(Duration::from_secs(1), busy - 1).await?;
     session.stores[0].operator()?.wait_until_healthy().await
 }
 
-/// Cuts a site off. In the client's own site, which would then reach nothing, the nodes are stopped instead.
-async fn outage(env: &Env, session: &mut Session, timeline: &mut Timeline, site: &str) -> Result<()> {
+async fn outage(
+    env: &Env,
+    session: &mut Session,
+    timeline: &mut Timeline,
+    fault: &SiteFault,
+) -> Result<Outage> {
+    // An earlier outage may have moved them.
+    await_routes(env, session).await?;
     settle(session).await?;
-    println!("taking {site} down");
+    println!("taking {} down", printable(&fault.site));
     let Session { emulator, stores, report, .. } = session;
-    let (topology, store) = (emulator.topology(), &mut stores[0]);
-    let (inside, outside): (Vec<_>, Vec<_>) =
-        (0..topology.hosts.len()).partition(|host| topology.hosts[*host].zone == site);
-    let (stopped, links, what) = if inside.contains(&topology.client()) {
-        (inside, Vec::new(), format!("With the nodes in {site}, but no gateway, stopped"))
-    } else {
-        let links = inside.iter().flat_map(|&a| outside.iter().flat_map(move |&b| [(a, b), (b, a)]));
-        (Vec::new(), links.collect(), format!("With {site} cut off"))
+    let store = &mut stores[0];
+    let remedy = match (fault.is_sole_bridge, fault.direct_links.is_empty()) {
+        (false, _) => "",
+        (true, true) => " The other sites need this one to connect: open a second port, or add a bridge.",
+        (true, false) => {
+            " The direct connections that this site has introduced last only until they next break."
+        }
     };
-    let mut others = topology.hosts.iter().filter(|host| host.has_node() && host.zone != site).peekable();
-    let remedy = if others.peek().is_some() && others.all(|host| host.nat) {
-        " The other sites need this one to connect, so any direct connection between them lasts only until it next breaks: open a second port, or add a bridge."
-    } else {
-        ""
-    };
-    timeline.mark(DOWN_AT, format!("{site} down"));
+    timeline.mark(DOWN_AT, format!("{} down", fault.site));
     timeline.mark(UP_AT, "back".to_owned());
     let start = env.now();
-    let fault = async {
+    let inject = async {
         sleep(DOWN_AT).await;
-        emulator.apply(&Action::Cut(links.clone()));
-        stopped.iter().try_for_each(|host| store.kill_storage(*host))?;
+        fault.begin(emulator, store)?;
         // On a busy machine this is later than planned.
         let down_at = env.now().saturating_sub(start);
         sleep(UP_AT.saturating_sub(DOWN_AT)).await;
-        emulator.apply(&Action::Heal(links.clone()));
-        stopped.iter().try_for_each(|host| store.start_host(*host))?;
+        fault.end(emulator, store)?;
         let back = env.now();
         store.operator()?.wait_until_healthy().await?;
         Ok((down_at, env.now().saturating_sub(back)))
     };
-    let (samples, (down_at, recovery)) = futures::future::try_join(timeline.run(PERIOD), fault).await?;
+    let (samples, (down_at, recovery)) = futures::future::try_join(timeline.run(PERIOD), inject).await?;
     let text = format!(
-        "{what} for {:?}, {}. The status was healthy {:.0} s after its return.",
+        "{} for {:?}, {}. The status was healthy {:.0} s after its return.",
+        fault.description,
         UP_AT.saturating_sub(DOWN_AT),
         describe_outage(&samples, down_at),
         recovery.as_secs_f64()
     );
     report.answer(OUTAGE, Basis::Measured, text + remedy);
-    Ok(())
+    let due = || due_in_outage(&samples, down_at);
+    let (requests, served) = (due().count() as u64, due().filter(|sample| is_served(sample)).count() as u64);
+    Ok(Outage { site: fault.site.clone(), breaks_direct_connections: false, requests, served })
 }
 
-/// A request that succeeds only after the site's return does not count as served.
+fn due_in_outage(samples: &[Sample], down_at: Duration) -> impl Iterator<Item = &Sample> + Clone {
+    samples.iter().filter(move |sample| sample.at > down_at && sample.at + LAST_REQUESTS < UP_AT)
+}
+
+/// A request that succeeds only after the site's return does not count.
+fn is_served(sample: &Sample) -> bool {
+    !sample.failed && sample.at + sample.took < UP_AT
+}
+
 fn describe_outage(samples: &[Sample], down_at: Duration) -> String {
     let describe = |(kind, is_write)| {
-        let due = samples.iter().filter(|sample| sample.at > down_at && sample.at + LAST_REQUESTS < UP_AT);
-        let due = due.filter(|sample| matches!(sample.operation, "put" | "delete") == is_write);
-        let served = due.clone().filter(|sample| !sample.failed && sample.at + sample.took < UP_AT);
+        let due = due_in_outage(samples, down_at)
+            .filter(|sample| matches!(sample.operation, "put" | "delete") == is_write);
+        let served = due.clone().filter(|sample| is_served(sample));
         let (all, times): (_, Vec<_>) =
             (due.count(), served.map(|sample| sample.took.as_secs_f64() * 1e3).collect());
         match times.iter().copied().reduce(f64::max) {
+            None if all == 0 => format!("no {kind} were due"),
             None => format!("NONE of {all} {kind} succeeded before its return"),
             Some(slowest) => format!(
                 "{} of {all} {kind} succeeded (median {} ms, slowest {} ms)",
@@ -190,6 +226,7 @@ async fn refill(env: &Env, session: &mut Session, site: &str) -> Result<()> {
         );
         return Ok(());
     }
+    await_routes(env, session).await?;
     settle(session).await?;
     println!("refilling {name}");
     let (payload, store) = (stored_bytes(session, host).await?, &mut session.stores[0]);
@@ -278,7 +315,7 @@ mod tests {
 
     fn sample((operation, at_ms, took_ms): (&'static str, u64, u64)) -> Sample {
         let (at, took) = (Duration::from_millis(at_ms), Duration::from_millis(took_ms));
-        Sample { operation, at, took, bytes: 0, retried: false, failed: false }
+        Sample { operation, at, took, first_byte: None, bytes: 0, retried: false, failed: false }
     }
 
     #[test]

@@ -2,12 +2,15 @@
 
 use super::accuracy;
 use super::emulator::Emulator;
+use super::route::RouteKind;
 use super::store::Store;
 use super::topology::{HostRole, Topology};
 use super::{hayloft, peers};
 use crate::cluster::{Usage, machine_disk_free};
+use crate::interrupt::{Interrupted, interruptible};
 use crate::peer::stop;
 use crate::report::document::{Basis, ProcessUse, WanReport};
+use crate::report::files::Console;
 use crate::report::network::{Counter, Link, paths_table};
 use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::env::Env;
@@ -24,6 +27,7 @@ pub(super) struct Session {
     pub(super) emulator: Emulator,
     pub(super) stores: Vec<Store>,
     pub(super) report: WanReport,
+    pub(super) console: Console,
     dir: PathBuf,
     temporary: bool,
     baseline_counters: Vec<Counter>,
@@ -35,6 +39,7 @@ pub(super) struct Stores<'a> {
     /// By default a temporary directory.
     pub(super) dir: Option<&'a Path>,
     pub(super) seed: u64,
+    pub(super) console: Console,
     pub(super) hayloft: Option<hayloft::Setup<'a>>,
     pub(super) peers: &'a [(String, PathBuf)],
 }
@@ -46,6 +51,20 @@ pub(super) fn report_header(env: &Env, seed: u64, topology: &Topology, workload:
     for text in &topology.assumed {
         report.answer("What is not known?", Basis::Assumed, text.clone());
     }
+    let gateway = topology.nearest_first(HostRole::Gateway).first().map(|host| &topology.hosts[*host]);
+    if let Some(gateway) = gateway.filter(|gateway| !gateway.nat && !gateway.has_node())
+        && topology.routes.is_empty()
+        && topology.hosts.iter().any(|host| host.nat)
+    {
+        let text = format!(
+            "The file has no routes, and the gateway {} is assumed not to be behind NAT.",
+            gateway.name
+        );
+        report.answer("What is not known?", Basis::Assumed, text);
+    }
+    let indirect = topology.routes.iter().filter(|route| route.kind != RouteKind::Direct);
+    report.routes =
+        indirect.map(|route| format!("{} to {}: {}", route.from, route.to, route.describe())).collect();
     report
 }
 
@@ -72,10 +91,26 @@ impl Session {
             bail!("{} holds the data of an earlier run: remove it, or choose another --dir", dir.display());
         }
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let started =
+            interruptible(Box::pin(Self::start_in(env, args, emulator, workload, dir.clone()))).await;
+        if temporary && started.as_ref().is_err_and(anyhow::Error::is::<Interrupted>) {
+            std::fs::remove_dir_all(&dir)?;
+        }
+        started
+    }
+
+    async fn start_in(
+        env: &Env,
+        args: &Stores<'_>,
+        emulator: Emulator,
+        workload: &str,
+        dir: PathBuf,
+    ) -> Result<Self> {
+        let (temporary, console) = (args.dir.is_none(), args.console);
         let topology = emulator.topology();
         let header = report_header(env, args.seed, topology, workload);
         let paths = accuracy::paths(env, topology, PING_COUNT).await?;
-        println!("{}", paths_table(&paths));
+        console.line(paths_table(&paths));
         let round_trip_ms = topology.quorum_host().and_then(|host| {
             let ping = paths.iter().find(|path| path.to == topology.hosts[host].name)?;
             // Pings take no bridge.
@@ -93,8 +128,8 @@ impl Session {
         };
         let (stores, baseline_counters, baseline_usage) = (Vec::new(), Vec::new(), BTreeMap::new());
         let mut session =
-            Self { emulator, stores, report, dir, temporary, baseline_counters, baseline_usage };
-        println!("starting the stores; logs are in {}", session.dir.display());
+            Self { emulator, stores, report, console, dir, temporary, baseline_counters, baseline_usage };
+        console.line(format_args!("starting the stores; logs are in {}", session.dir.display()));
         let (dir, emulator) = (&session.dir, &session.emulator);
         if let Some(setup) = &args.hayloft {
             session.stores.push(hayloft::start(env, emulator, &dir.join("hayloft"), setup).await?);
@@ -110,7 +145,7 @@ impl Session {
     pub(super) async fn of_hayloft(
         env: &Env,
         topology: &Topology,
-        workload: &str,
+        (workload, console): (&str, Console),
         dir: Option<&Path>,
         storage_toml: &str,
         needed: u64,
@@ -127,7 +162,7 @@ impl Session {
         );
         let hayloft = Some(hayloft::Setup { is_encrypted: true, storage_toml, ..hayloft::Setup::default() });
         let (stores, emulator) =
-            (Stores { dir, seed: 1, hayloft, peers: &[] }, Emulator::start(env, topology, 1)?);
+            (Stores { dir, seed: 1, console, hayloft, peers: &[] }, Emulator::start(env, topology, 1)?);
         Box::pin(Self::start(env, &stores, emulator, workload)).await
     }
 
@@ -188,7 +223,7 @@ impl Session {
         if self.temporary && passed {
             std::fs::remove_dir_all(&self.dir)?;
         } else {
-            println!("data and logs stay in {}", self.dir.display());
+            self.console.line(format_args!("data and logs stay in {}", self.dir.display()));
         }
         Ok(self.report)
     }

@@ -5,6 +5,7 @@
 
 use super::model::{Node, PathProperties};
 use super::pipe::Pipe;
+use super::route::Route;
 use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::limits::REPLICATION_FACTORS;
 use serde::Deserialize;
@@ -82,6 +83,8 @@ pub struct Topology {
     between: Vec<ZonePair>,
     #[serde(default, rename = "way")]
     paths: Vec<OneWay>,
+    #[serde(default, rename = "route")]
+    pub(super) routes: Vec<Route>,
 }
 
 fn default_mtu() -> u16 {
@@ -121,7 +124,7 @@ pub struct Host {
     pub queue_ms: u64,
     /// Another host of its zone, whose uplink and downlink it shares.
     pub shares_link_with: Option<String>,
-    /// Daemons in other zones cannot open connections to it.
+    /// Daemons in other zones cannot open connections to it, unless a route says otherwise.
     #[serde(default)]
     pub nat: bool,
     /// Its NAT router keeps port numbers, so hole punching connects it to other such hosts.
@@ -279,7 +282,7 @@ impl Topology {
         Ok(topology)
     }
 
-    fn check(&self) -> Result<()> {
+    pub(super) fn check(&self) -> Result<()> {
         let count = self.hosts.len();
         ensure!((2..=MAX_HOSTS).contains(&count), "{count} hosts: give 2 to {MAX_HOSTS}");
         let is_identifier =
@@ -297,6 +300,10 @@ impl Topology {
         }
         let clients = self.hosts.iter().filter(|host| host.is(HostRole::Client)).count();
         ensure!(clients == 1, "{clients} hosts have the role \"client\": give it to one");
+        for route in &self.routes {
+            self.check_route(route)
+                .with_context(|| format!("route from {:?} to {:?}", route.from, route.to))?;
+        }
         let storage = self.hosts.iter().filter(|host| host.is(HostRole::Storage)).count();
         ensure!(
             (1..=storage).contains(&self.replication),
@@ -331,7 +338,9 @@ impl Topology {
         ensure!(!self.with_role(HostRole::Gateway).is_empty(), "no host has the role \"gateway\"");
         ensure!(REPLICATION_FACTORS.contains(&self.replication), "replication must be 1, 2, 3 or 5");
         ensure!(
-            self.zones().len() == 1 || self.hosts.iter().any(|host| host.has_node() && !host.nat),
+            self.zones().len() == 1
+                || !self.routes.is_empty()
+                || self.hosts.iter().any(|host| host.has_node() && !host.nat),
             "all nodes are behind NAT: remove `nat` from one, or add a bridge"
         );
         Ok(())
@@ -345,32 +354,8 @@ impl Topology {
             .unwrap_or(host)
     }
 
-    /// Whether NAT drops a new connection. The client is exempt, because it also sets up the cluster.
-    pub(super) fn is_closed(&self, from: usize, to: usize) -> bool {
-        self.hosts[to].nat && self.hosts[from].zone != self.hosts[to].zone && from != self.client()
-    }
-
-    pub(super) fn can_punch(&self, from: usize, to: usize) -> bool {
-        self.hosts[from].keeps_ports && self.hosts[to].keeps_ports
-    }
-
     pub(super) fn round_trip(&self, host: usize) -> Duration {
         self.path(self.client(), host).delay + self.path(host, self.client()).delay
-    }
-
-    /// As [`Self::round_trip`], but through the best bridge if the host is behind NAT.
-    pub(super) fn routed_round_trip(&self, host: usize) -> Duration {
-        let is_hidden = |host: usize| {
-            self.hosts[host].nat
-                && self.hosts[host].zone != self.hosts[self.client()].zone
-                && !self.can_punch(self.client(), host)
-        };
-        let bridges = (0..self.hosts.len())
-            .filter(|via| is_hidden(host) && self.hosts[*via].has_node() && !self.hosts[*via].nat);
-        bridges
-            .map(|via| self.round_trip(via) + self.path(via, host).delay + self.path(host, via).delay)
-            .min()
-            .unwrap_or(self.round_trip(host))
     }
 
     /// The replica that completes the client's nearest quorum. If its own zone has one, the nearest storage host of another zone.

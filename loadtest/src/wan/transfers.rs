@@ -1,7 +1,6 @@
 //! The workload `transfers`: a backup, a restore and the resync ("refill") of a node that was down, on links of limited rate.
 
 use super::emulator::Emulator;
-use super::hayloft::nearest_first;
 use super::session::Session;
 use super::store::Store;
 use super::topology::{HostRole, Topology};
@@ -75,7 +74,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn new(topology: &Topology) -> Result<Self> {
-        let gateways = nearest_first(topology, HostRole::Gateway);
+        let gateways = topology.nearest_first(HostRole::Gateway);
         let gateway = *gateways.first().context("no host has the role \"gateway\"")?;
         let restore = Senders::towards(topology, gateway)?;
         let (returning, mut local) =

@@ -1,6 +1,7 @@
 //! `hayloft layout export`: describes the running cluster as a topology file (`loadtest/docs/topology.md`).
 
 use super::find::known_nodes;
+use super::layout_routes::{Connections, Route};
 use super::report::{Report, warn};
 use crate::client::Client;
 use anyhow::{Context as _, ensure};
@@ -18,6 +19,8 @@ const ASSUMED_LINK: (f64, f64) = (40.0, 250.0);
 /// Used only if no round trip between zones was measured.
 const ASSUMED_RTT_MS: f64 = 30.0;
 const INSIDE_RTT_MS: f64 = 0.5;
+/// The most pairs that one assumption names.
+const MAX_NAMED_PAIRS: usize = 8;
 
 /// Options of `hayloft layout export`.
 #[derive(Args, Debug)]
@@ -50,6 +53,15 @@ struct File {
     outside: Path,
     host: Vec<Host>,
     between: Vec<Path>,
+    route: Vec<PairRoute>,
+}
+
+#[derive(Serialize)]
+struct PairRoute {
+    from: String,
+    to: String,
+    kind: &'static str,
+    via: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -76,6 +88,12 @@ struct Host {
     stored_gb: Option<f64>,
 }
 
+impl Host {
+    fn node(&self) -> Option<NodeId> {
+        self.id.filter(|_| self.roles.iter().any(|role| *role != "gateway"))
+    }
+}
+
 pub(super) async fn run(client: &Client, options: &ExportOptions) -> anyhow::Result<Report> {
     let (layout, status) = known_nodes(client).await?;
     ensure!(!layout.roles.is_empty(), "the cluster has no layout yet: apply one first");
@@ -86,7 +104,8 @@ pub(super) async fn run(client: &Client, options: &ExportOptions) -> anyhow::Res
     );
     let mut assumed = Vec::new();
     let mut hosts = node_hosts(&status, &topology, &client.roster().await?, &mut assumed);
-    let own_zone = add_gateways(&mut hosts, &topology, &mut assumed)?;
+    let connections = Connections { status: &status, topology: &topology };
+    let own_zone = add_gateways(&mut hosts, &connections, &mut assumed)?;
     hosts.push(Host {
         name: "client".into(),
         zone: own_zone.clone(),
@@ -94,9 +113,10 @@ pub(super) async fn run(client: &Client, options: &ExportOptions) -> anyhow::Res
         ..Host::default()
     });
     make_names_valid(&mut hosts);
+    let route = routes(&mut hosts, &connections, &mut assumed);
     set_limits(&mut hosts, &status);
     set_links(&mut hosts, options, &mut assumed)?;
-    let (between, slowest_ms) = paths(&hosts, &topology, &own_zone, &mut assumed);
+    let (between, slowest_ms) = paths(&hosts, &route, &topology, &own_zone, &mut assumed);
     for text in &assumed {
         warn(text);
     }
@@ -114,6 +134,7 @@ pub(super) async fn run(client: &Client, options: &ExportOptions) -> anyhow::Res
         outside: Path { zones: None, rtt_ms: slowest_ms },
         host: hosts,
         between,
+        route,
     };
     // TOML has the same escapes as JSON.
     Ok(Report::new(
@@ -146,18 +167,11 @@ fn node_hosts(
             assumed
                 .push(format!("{name} is down, and is assumed to have an open port and no bandwidth limit."));
         }
-        let is_relay = topology.routes.iter().any(|route| route.via == node.id);
         hosts.push(Host {
             id: Some(node.id),
             name,
             zone: zone.clone(),
             roles: vec![role],
-            nat: Some(!is_relay && topology.routes.iter().any(|route| route.to == node.id)),
-            keeps_ports: topology
-                .routes
-                .iter()
-                .any(|route| route.to == node.id && route.punched)
-                .then_some(true),
             capacity_gb: node.role.as_ref().and_then(|role| role.capacity).map(gb),
             stored_gb: node.used_bytes.map(gb),
             ..Host::default()
@@ -170,9 +184,10 @@ fn node_hosts(
 /// Returns the zone of the gateway that answers. Its host comes first, so that the client uses it.
 fn add_gateways(
     hosts: &mut Vec<Host>,
-    topology: &ClusterTopology,
+    connections: &Connections<'_>,
     assumed: &mut Vec<String>,
 ) -> anyhow::Result<String> {
+    let topology = connections.topology;
     let nearby =
         topology.round_trips.iter().filter(|trip| trip.from.is_none() && trip.rtt_ms < 4.0 * INSIDE_RTT_MS);
     let nearby_zone = nearby.filter_map(|trip| zone_of(hosts, trip.to)).min().map(str::to_owned);
@@ -182,7 +197,15 @@ fn add_gateways(
         let same = hosts.iter().position(|host| {
             host.name == *name && gateway.zone.as_ref().is_none_or(|zone| *zone == host.zone)
         });
-        let index = same.unwrap_or_else(|| {
+        let apart = same.filter(|index| {
+            gateway.is_self && hosts[*index].node().is_some_and(|node| !connections.has_routes_of(node))
+        });
+        let own_host = apart.map(|index| {
+            let (name, zone) = (format!("{name}-gateway"), hosts[index].zone.clone());
+            hosts.push(Host { id: Some(gateway.id), name, zone, ..Host::default() });
+            hosts.len() - 1
+        });
+        let index = own_host.or(same).unwrap_or_else(|| {
             let zone = gateway.zone.clone().unwrap_or_else(|| {
                 let zone = nearby_zone.as_ref().filter(|_| gateway.is_self).unwrap_or(name);
                 assumed.push(format!("The gateway {name} has no zone, and is assumed to be in {zone}."));
@@ -199,6 +222,69 @@ fn add_gateways(
         }
     }
     own_zone.context("the gateway has not announced itself yet: try again in a few seconds")
+}
+
+/// The route from each node, and from the gateway that answers, to each node. Also sets the flags that decide about all other pairs.
+fn routes(hosts: &mut [Host], connections: &Connections<'_>, assumed: &mut Vec<String>) -> Vec<PairRoute> {
+    let (mut observed, mut unknown) = (Vec::new(), Vec::new());
+    for (from, caller) in
+        hosts.iter().enumerate().filter(|(index, host)| *index == 0 || host.node().is_some())
+    {
+        for (to, target) in hosts.iter().enumerate().filter(|(to, _)| *to != from) {
+            match target.node().map(|node| connections.route(caller.node(), node)) {
+                Some(Some(route)) => observed.push((from, to, route)),
+                Some(None) => unknown.push(format!("{} to {}", caller.name, target.name)),
+                None => {}
+            }
+        }
+    }
+    if !unknown.is_empty() {
+        let rest = unknown.split_off(unknown.len().min(MAX_NAMED_PAIRS));
+        unknown.extend((!rest.is_empty()).then(|| format!("and {} more", rest.len())));
+        assumed.push(format!(
+            "No connection was seen from {}. Each is assumed to be direct unless its target has `nat`.",
+            unknown.join(", ")
+        ));
+    }
+    if observed.iter().any(|(_, _, route)| route.carrier().is_some()) {
+        assumed.push("The bridged routes are assumed to stay so. Hole punching can still make a new connection direct.".into());
+    }
+    set_nat(hosts, &observed, assumed);
+    let name_of = |id| hosts.iter().find(|host| host.node() == Some(id)).map(|host| host.name.clone());
+    let pair = |&(from, to, route): &(usize, usize, Route)| PairRoute {
+        from: hosts[from].name.clone(),
+        to: hosts[to].name.clone(),
+        kind: route.kind(),
+        via: route.carrier().and_then(name_of),
+    };
+    observed.iter().map(pair).collect()
+}
+
+/// The flags decide only about pairs without a route, such as those of a host that the user adds.
+fn set_nat(hosts: &mut [Host], observed: &[(usize, usize, Route)], assumed: &mut Vec<String>) {
+    let is_closed = |host: usize| {
+        let inbound =
+            observed.iter().filter(|(from, to, _)| *to == host && hosts[*from].zone != hosts[host].zone);
+        inbound.map(|(_, _, route)| *route != Route::Direct).reduce(|a, b| a && b).unwrap_or(false)
+    };
+    let closed: Vec<bool> = (0..hosts.len()).map(is_closed).collect();
+    for (index, host) in hosts.iter_mut().enumerate() {
+        let mut outbound = observed.iter().filter(|(from, _, _)| *from == index);
+        if host.node().is_some() {
+            host.nat = Some(closed[index]);
+            // Hole punching to an open host succeeds through any router.
+            let has_punched = outbound.any(|(_, to, route)| *route == Route::Punched && closed[*to]);
+            host.keeps_ports = (closed[index] && has_punched).then_some(true);
+        } else if index == 0 {
+            host.nat = outbound.any(|(_, _, route)| route.carrier().is_some()).then_some(true);
+        } else if host.id.is_some() && closed.contains(&true) {
+            host.nat = Some(true);
+            assumed.push(format!(
+                "The gateway {} is assumed to be behind a strict NAT. Export through it to record its routes.",
+                host.name
+            ));
+        }
+    }
 }
 
 fn zone_of(hosts: &[Host], id: NodeId) -> Option<&str> {
@@ -258,6 +344,7 @@ fn set_links(hosts: &mut [Host], options: &ExportOptions, assumed: &mut Vec<Stri
 /// The shortest measured round trip of each pair of zones, because busy nodes answer late. Also returns the time for all other pairs.
 fn paths(
     hosts: &[Host],
+    routes: &[PairRoute],
     topology: &ClusterTopology,
     own_zone: &str,
     assumed: &mut Vec<String>,
@@ -272,13 +359,23 @@ fn paths(
     }
     let slowest_ms = measured.values().copied().reduce(f64::max).unwrap_or(ASSUMED_RTT_MS);
     let zones: BTreeSet<&str> = hosts.iter().map(|host| host.zone.as_str()).collect();
-    // Two zones without an open port exchange no packets.
+    let has_host = |zone, name: &str| hosts.iter().any(|host| host.zone == zone && host.name == name);
+    // Two zones exchange no packets if neither has an open port, or if a bridge carries all their connections.
+    let is_bridged = |a, b| {
+        let connects = |route: &&PairRoute| {
+            [(a, b), (b, a)]
+                .into_iter()
+                .any(|(from, to)| has_host(from, &route.from) && has_host(to, &route.to))
+        };
+        routes.iter().filter(connects).map(|route| route.via.is_some()).reduce(|a, b| a && b).unwrap_or(false)
+    };
     let is_open = |zone| hosts.iter().any(|host| host.zone == zone && host.nat == Some(false));
     for &a in &zones {
         for b in zones
             .iter()
             .copied()
             .filter(|&b| a < b && !measured.contains_key(&[a, b]) && (is_open(a) || is_open(b)))
+            .filter(|&b| !is_bridged(a, b))
         {
             assumed.push(format!("The round trip between {a} and {b} is assumed to take {slowest_ms} ms."));
         }

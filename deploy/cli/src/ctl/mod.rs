@@ -19,6 +19,7 @@ mod layout;
 mod layout_choose;
 mod layout_export;
 mod layout_init;
+mod layout_routes;
 mod layout_text;
 pub(crate) mod machines;
 mod node;

@@ -8,10 +8,10 @@ use super::store::Store;
 use super::topology::Topology;
 use crate::cluster::{disk_usage, usage_of};
 use crate::interrupt::interruptible;
-use crate::load::survey::Timeline;
+use crate::load::survey::{OBJECTS, Timeline, mixed_load};
 use crate::report::chart::short;
 use crate::report::document::{Basis, WanReport};
-use crate::report::files::Output;
+use crate::report::files::{Console, Output};
 use crate::report::load::median;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -70,10 +70,15 @@ pub async fn soak(env: &Env, args: &SoakArgs) -> Result<()> {
     topology.coding = true;
     let needed = (1 << 30) + u64::from(args.rate) * 10_000_000;
     let mut session =
-        Session::of_hayloft(env, &topology, "soak", args.dir.as_deref(), WORKERS, needed).await?;
+        Session::of_hayloft(env, &topology, ("soak", Console::Stdout), args.dir.as_deref(), WORKERS, needed)
+            .await?;
     session.report.method.push(features::DESCRIPTION.to_owned());
-    let mut timeline =
-        Timeline::prepare("hayloft", session.stores[0].target(env, 1, ROUND)?, args.rate).await?;
+    let mut timeline = interruptible(async {
+        let (meter, target) = (session.measure_idle(env).await, session.stores[0].target(env, 1, ROUND)?);
+        let work = mixed_load(OBJECTS, &target.s3.new_prefix("mixed"));
+        Timeline::prepare("hayloft", target, work, args.rate, Some(&meter)).await
+    })
+    .await?;
     let outcome = interruptible(Box::pin(run(env, &mut session, &mut timeline, args.time))).await;
     conclude(&mut session.report, &timeline);
     timeline.finish(&mut session.report)?;

@@ -125,7 +125,11 @@ fn r_is_the_distance_of_the_replica_that_completes_a_quorum() {
     // The client's zone has no storage now, and the replicas are 30, 100 and 120 ms away.
     topology.hosts[0].zone = "d".into();
     assert_eq!(topology.quorum_host(), Some(0));
+    topology.hosts[0].roles = vec![HostRole::Storage];
+    topology.hosts[1].roles.push(HostRole::Gateway);
     topology.hosts[0].nat = true;
+    assert_eq!(topology.routed_round_trip(0).as_millis(), 100, "hole punching reaches an open gateway");
+    topology.hosts[1].nat = true;
     assert_eq!((topology.routed_round_trip(0).as_millis(), topology.quorum_host()), (130, Some(3)));
 }
 
