@@ -5,12 +5,13 @@ import pathlib
 import re
 import signal
 import subprocess
+import tomllib
 from typing import Any
 
 import pytest
 from conftest import BIN, Cluster, wait_for
 from console_browser import check_page
-from machines import ENVIRONMENT, Word
+from machines import ENVIRONMENT, Word, hayloft
 from playwright.sync_api import Browser
 from ports import free_port
 
@@ -63,6 +64,39 @@ def test_each_kind_of_result_has_a_page(
         assert not any(secret in page.read_text() for secret in key.split(":"))
     assert s3.list_buckets()["Buckets"] == buckets and not leftovers(s3, bucket)
     assert "use `compare`" in loadtest("report", tmp_path / "live.json", tmp_path / "bench.json", code=1)
+
+
+def test_a_chosen_load_is_searched_for_its_highest_rate(cluster: Cluster, browser: Browser, tmp_path: pathlib.Path) -> None:
+    load = ["--objects=4", "--sizes=8KiB,256KiB", "--mix=range=2,hot=1", "--range-size=4KiB", "--rate=200", "--seconds=2"]
+    loadtest("measure", *access(cluster), "--calls=1", *load, "--latency-bound=250ms", "--html", tmp_path / "search.html")
+    report = json.loads((tmp_path / "search.json").read_text())
+    (run,), (search,) = report["runs"], report["searches"]
+    ranges, hot = run["operations"].pop("get-range"), run["operations"].pop("get-hot")
+    assert not run["operations"] and 0 < hot["first_byte_p50_ms"] <= hot["p50_ms"]
+    assert sum(second["bytes"] for second in run["series"]) == (ranges["calls"] << 12) + (hot["calls"] << 18)
+    passed, failed = ([step["rate"] for step in search["steps"] if step["passed"] is result] for result in (True, False))
+    assert max(passed) == search["highest_rate"] < min(failed) <= 1.1 * max(passed)
+    page = shown(browser, tmp_path / "search.html")
+    assert all(part in page for part in ("within 250 ms, but not", "67 % ranges of 4KiB", "sites are not known"))
+
+
+def test_a_wrong_load_is_refused() -> None:
+    for option in ("--mix=get", "--mix=get=0", "--mix=copy=1", "--sizes=0", "--range-size=1TB", "--latency-bound=250"):
+        assert "invalid value" in loadtest("rehearse", option, code=2)
+    assert "--workload mixed" in loadtest("wan", "--workload=backup", "--sizes=1MiB", code=1)
+
+
+def test_the_export_has_a_route_to_every_node(cluster: Cluster) -> None:
+    admin = [f"--admin-{name}={cluster.info['admin'][name]}" for name in ("url", "token")]
+
+    def is_complete() -> bool:
+        file = tomllib.loads(hayloft(*admin, "layout", "export").stdout)
+        nodes = [host["name"] for host in file.get("host", []) if "storage" in host["roles"]]
+        routes = {(route["from"], route["to"]): route["kind"] for route in file.get("route", [])}
+        callers = [host["name"] for host in file.get("host", [])[:1]] + nodes
+        return bool(nodes) and routes == {(a, b): "direct" for a in callers for b in nodes if a != b}
+
+    wait_for(is_complete)
 
 
 @pytest.mark.parametrize(("command", "how"), [("measure", signal.SIGHUP), ("bench", signal.SIGINT)])

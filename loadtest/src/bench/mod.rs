@@ -89,8 +89,8 @@ pub async fn run_compare(env: &Env, args: &CompareArgs) -> Result<()> {
     };
     let reports = [files::read(first)?, files::read(second)?];
     match differences(&reports) {
-        table if table.is_empty() => println!("the reports record the same conditions\n"),
-        table => println!("how the runs differ:\n{table}"),
+        table if table.is_empty() => println!("The reports record the same conditions.\n"),
+        table => println!("How the runs differ:\n{}\n", table.records()),
     }
     if reports[0].machine != reports[1].machine {
         println!("warning: the two were measured on different machines");

@@ -2,11 +2,10 @@
 
 use super::engine::{self, LoadMode, Plan};
 use super::series::p99_ms;
-use super::survey::QUESTION;
 use super::target::Target;
 use super::work::WorkloadGenerator;
 use crate::report::chart::short;
-use crate::report::document::{Basis, WanReport};
+use crate::report::document::{APPLICATION_QUESTION, Basis, WanReport};
 use crate::report::load::{RateSearch, RateStep};
 use anyhow::Result;
 use std::time::Duration;
@@ -63,7 +62,7 @@ pub(crate) async fn search_rate(
         (Some(rate), None) => format!("{store} serves at least {rate} requests/s {within}."),
         (None, _) => format!("{store} does not serve even {MIN_RATE} request/s {within}."),
     };
-    report.answer(QUESTION, Basis::Measured, text);
+    report.answer(APPLICATION_QUESTION, Basis::Measured, text);
     report.searches.push(search);
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::shape::Shape;
 use super::target::Target;
 use super::work::{Kind, Scale, WorkloadGenerator};
 use crate::report::chart::short;
-use crate::report::document::{Basis, Transfer, WanReport};
+use crate::report::document::{APPLICATION_QUESTION, Basis, TRAFFIC_QUESTION, Transfer, WanReport};
 use crate::report::{Run, RunEvent};
 use anyhow::{Context as _, Result};
 use clap::Args;
@@ -19,8 +19,6 @@ use hayloft_common::config::size::human_size;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(crate) const QUESTION: &str = "What does the application see?";
-pub(crate) const TRAFFIC_QUESTION: &str = "What crosses the links between sites?";
 const OPERATIONS: [&str; 8] = [
     "ListObjects",
     "PutObject",
@@ -96,7 +94,7 @@ impl Survey {
             };
             if let Some((put, get)) = median("PutObject").zip(median("GetObject")) {
                 report.answer(
-                    QUESTION,
+                    APPLICATION_QUESTION,
                     Basis::Measured,
                     format!("Writing {size} takes {put} ms, and reading it {get} ms (medians)."),
                 );
@@ -107,7 +105,7 @@ impl Survey {
         let transfers = throughput(subject).await.context("cannot measure the throughput")?;
         let [up, down] = transfers.each_ref().map(Transfer::mb_per_second);
         report.answer(
-            QUESTION,
+            APPLICATION_QUESTION,
             Basis::Measured,
             format!(
                 "{STREAMS} parallel transfers upload {} MB/s, and download {} MB/s.",
@@ -116,7 +114,7 @@ impl Survey {
             ),
         );
         report.answer(
-            QUESTION,
+            APPLICATION_QUESTION,
             Basis::Extrapolated,
             format!("Uploading 100 GB takes {}.", transfer_time(100.0, up)),
         );

@@ -11,6 +11,8 @@ use std::time::Duration;
 /// How long a store may take to come up.
 pub(crate) const START_LIMIT: Duration = Duration::from_mins(3);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The object that [`wait_until_usable`] leaves in the bucket.
+pub(crate) const PROBE_KEY: &str = "usable";
 
 /// A daemon: how to start it, and its process.
 pub(crate) struct Daemon {
@@ -178,8 +180,8 @@ pub(crate) async fn wait_until_usable(env: &Env, daemons: &mut [Daemon], setting
     wait(daemons, "the store to be usable", async || {
         for endpoint in 0..s3.endpoints() {
             let s3 = s3.pinned(endpoint);
-            s3.put("usable", Payload::Bytes("yes".into()), &[]).await?;
-            s3.get("usable", |_| Ok(None)).await?;
+            s3.put(PROBE_KEY, Payload::Bytes("yes".into()), &[]).await?;
+            s3.get(PROBE_KEY, |_| Ok(None)).await?;
         }
         Ok(())
     })

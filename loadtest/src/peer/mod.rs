@@ -6,7 +6,8 @@ mod minio;
 mod seaweedfs;
 
 pub(crate) use daemon::{
-    Daemon, POLL_INTERVAL, START_LIMIT, command, output, stop, wait, wait_until_usable, write_private,
+    Daemon, POLL_INTERVAL, PROBE_KEY, START_LIMIT, command, output, stop, wait, wait_until_usable,
+    write_private,
 };
 pub(crate) use garage::{Garage, Node as GarageNode};
 pub(crate) use minio::{start as start_minio, start_on as start_minio_on};

@@ -14,6 +14,10 @@ use std::collections::BTreeMap;
 
 /// The format version that this program writes.
 const FORMAT: u32 = 1;
+/// The questions that several measurements answer.
+pub(crate) const APPLICATION_QUESTION: &str = "What does the application see?";
+pub(crate) const TRAFFIC_QUESTION: &str = "What crosses the links between sites?";
+pub(crate) const ASSUMPTION_QUESTION: &str = "What is not known?";
 
 /// A whole run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -34,6 +34,18 @@ impl Table {
         format!("<table tabindex=0>{}</table>", self.rows.iter().enumerate().map(row).collect::<String>())
     }
 
+    /// Each cell on a line of its own, for long texts in a terminal.
+    pub(crate) fn records(&self) -> String {
+        let mut lines = Vec::new();
+        for row in &self.rows[1..] {
+            lines.extend(row.first().cloned());
+            lines.extend(
+                self.rows[0].iter().zip(row).skip(1).map(|(header, cell)| format!("  {header}: {cell}")),
+            );
+        }
+        lines.join("\n")
+    }
+
     /// Renders the table as Markdown.
     pub fn markdown(&self) -> String {
         let mut lines: Vec<_> = self.rows.iter().map(|row| format!("| {} |", row.join(" | "))).collect();

@@ -2,9 +2,8 @@
 
 use super::session::Session;
 use crate::load::Meter;
-use crate::load::survey::TRAFFIC_QUESTION;
 use crate::report::chart::short;
-use crate::report::document::Basis;
+use crate::report::document::{Basis, TRAFFIC_QUESTION};
 use crate::report::network::Idle;
 use hayloft_common::config::size::human_size;
 use hayloft_common::env::Env;

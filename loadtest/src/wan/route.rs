@@ -1,32 +1,10 @@
-//! The routes between a topology's hosts: which connections NAT lets through, and how a running cluster differs from its file. Pure.
+//! The routes between a topology's hosts: which connections NAT lets through, and which bridges they need. Pure.
 //!
 //! A pair's `[[route]]` takes priority over the `nat` and `keeps_ports` of its hosts.
 
-use super::topology::{HostRole, Topology};
+use super::topology::{HostRole, Route, RouteKind, Topology};
 use anyhow::{Context as _, Result, ensure};
-use serde::Deserialize;
 use std::time::Duration;
-
-/// How the daemons of one host reach the node of another.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Route {
-    pub(super) from: String,
-    pub(super) to: String,
-    pub(super) kind: RouteKind,
-    /// The host that carries a bridged route; any if unset.
-    pub(super) via: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum RouteKind {
-    Direct,
-    /// The target opens the connection on request.
-    Reversed,
-    Punched,
-    Bridged,
-}
 
 impl Route {
     pub(super) fn describe(&self) -> String {

@@ -1,9 +1,8 @@
 //! Waits until an emulated cluster uses the routes of its topology file, because other routes would give other results.
 
-use super::route::{Route, RouteKind};
 use super::script::Action;
 use super::session::Session;
-use super::topology::{HostRole, Topology};
+use super::topology::{HostRole, Route, RouteKind, Topology};
 use crate::peer::POLL_INTERVAL;
 use anyhow::{Context as _, Result, bail};
 use hayloft_common::env::Env;

@@ -2,14 +2,13 @@
 
 use super::accuracy;
 use super::emulator::Emulator;
-use super::route::RouteKind;
 use super::store::Store;
-use super::topology::{HostRole, Topology};
+use super::topology::{HostRole, RouteKind, Topology};
 use super::{hayloft, peers};
 use crate::cluster::{Usage, machine_disk_free};
 use crate::interrupt::{Interrupted, interruptible};
 use crate::peer::stop;
-use crate::report::document::{Basis, ProcessUse, WanReport};
+use crate::report::document::{ASSUMPTION_QUESTION, Basis, ProcessUse, WanReport};
 use crate::report::files::Console;
 use crate::report::network::{Counter, Link, paths_table};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -49,7 +48,7 @@ pub(super) fn report_header(env: &Env, seed: u64, topology: &Topology, workload:
     let mut report =
         WanReport { about: topology.about.clone(), seed, ..WanReport::begin(env, workload, &topology.name) };
     for text in &topology.assumed {
-        report.answer("What is not known?", Basis::Assumed, text.clone());
+        report.answer(ASSUMPTION_QUESTION, Basis::Assumed, text.clone());
     }
     let gateway = topology.nearest_first(HostRole::Gateway).first().map(|host| &topology.hosts[*host]);
     if let Some(gateway) = gateway.filter(|gateway| !gateway.nat && !gateway.has_node())
@@ -60,7 +59,7 @@ pub(super) fn report_header(env: &Env, seed: u64, topology: &Topology, workload:
             "The file has no routes, and the gateway {} is assumed not to be behind NAT.",
             gateway.name
         );
-        report.answer("What is not known?", Basis::Assumed, text);
+        report.answer(ASSUMPTION_QUESTION, Basis::Assumed, text);
     }
     let indirect = topology.routes.iter().filter(|route| route.kind != RouteKind::Direct);
     report.routes =

@@ -5,7 +5,6 @@
 
 use super::model::{Node, PathProperties};
 use super::pipe::Pipe;
-use super::route::Route;
 use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::limits::REPLICATION_FACTORS;
 use serde::Deserialize;
@@ -189,6 +188,27 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// How the daemons of one host reach the node of another.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Route {
+    pub(super) from: String,
+    pub(super) to: String,
+    pub(super) kind: RouteKind,
+    /// The host that carries a bridged route; any if unset.
+    pub(super) via: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum RouteKind {
+    Direct,
+    /// The target opens the connection on request.
+    Reversed,
+    Punched,
+    Bridged,
 }
 
 /// The latency, jitter and loss of a symmetric path.

@@ -15,8 +15,9 @@ use super::session::Session;
 use super::topology::{HostRole, Topology};
 use crate::interrupt::{Interrupted, interruptible};
 use crate::load::{Meter, Sample, summary};
+use crate::peer::{PROBE_KEY, START_LIMIT};
 use crate::report::chart::short;
-use crate::report::document::{Basis, WanReport};
+use crate::report::document::{ASSUMPTION_QUESTION, Basis, WanReport};
 use crate::report::files::Output;
 use crate::report::program::Program;
 use crate::report::{Run, RunEvent};
@@ -112,7 +113,7 @@ fn note_distant_gateway(topology: &Topology, report: &mut WanReport) {
     if let Some(gateway) = gateway.filter(|gateway| gateway.zone != *site) {
         let text =
             format!("{site} has no gateway, so the S3 port of {} is assumed to be open to it.", gateway.name);
-        report.answer("What is not known?", Basis::Assumed, text);
+        report.answer(ASSUMPTION_QUESTION, Basis::Assumed, text);
     }
 }
 
@@ -120,6 +121,7 @@ async fn run_all(env: &Env, session: &mut Session, launcher: &Launcher, args: &E
     let prepare = async {
         let store = &session.stores[0];
         store.operator()?.run(&["key", "allow", "--create-bucket", &store.settings.access_key]).await?;
+        store.target(env, 1, START_LIMIT)?.s3.delete(PROBE_KEY).await.context("cannot empty the bucket")?;
         await_routes(env, session).await?;
         Ok(session.measure_idle(env).await)
     };
