@@ -18,6 +18,8 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 OPEN, KEEPS_PORTS, STRICT = "nat = false", "nat = true, keeps_ports = true", "nat = true"
 # Near 100 Mbit/s, a gateway relays a single block in some runs and not in others.
 UPLINKS = {"shop": 60, "paris": 40, "lyon": 40, "nantes": 40}
+# Slow start costs some calls of 64 KiB a round trip more, so a median needs more calls than by default.
+CALLS = "--calls=60"
 HOMES = ("paris", "lyon", "nantes")
 
 
@@ -73,7 +75,7 @@ def test_a_rehearsal_matches_its_original(
     script = f"""
         until [ "$(admin --json status | grep -c '"punched": true')" = {punched} ]; do sleep 1; done
         sleep 10; admin layout export {links} >exported.toml; admin status >status
-        {BIN}/hayloft-loadtest measure --seconds=1 --html=original.html
+        {BIN}/hayloft-loadtest measure {CALLS} --seconds=1 --html=original.html
     """
     on_cluster(tmp_path, topology(gateway, homes, homes), script)
     expected = {(name, "paris"): "direct" for name in ("app", "lyon", "nantes")}
@@ -81,7 +83,7 @@ def test_a_rehearsal_matches_its_original(
         expected |= {("app", one): to_homes, ("paris", one): "reversed", (one, other): between_homes}
     assert routes(tmp_path / "exported.toml") == expected
 
-    loadtest("rehearse", tmp_path / "exported.toml", "--html", tmp_path / "rehearsal.html", launcher=REAL_TIME)
+    loadtest("rehearse", tmp_path / "exported.toml", CALLS, "--html", tmp_path / "rehearsal.html", launcher=REAL_TIME)
     original, rehearsal = (json.loads((tmp_path / f"{name}.json").read_text()) for name in ("original", "rehearsal"))
     print(loadtest("compare", tmp_path / "original.json", tmp_path / "rehearsal.json", "--html", tmp_path / "both.html"))
     # The status assumes that direct connections break, as the last outage of each site does.

@@ -3,7 +3,7 @@
 use super::op::Op;
 use super::target::Target;
 use super::work::{Client, WorkloadGenerator};
-use anyhow::{Context as _, Result};
+use crate::client::Error;
 use hayloft_common::env::Env;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -52,7 +52,10 @@ impl Meter {
     }
 
     /// The bytes for each of the calls that `work` makes and counts.
-    pub(super) async fn per_call<E>(&self, work: impl Future<Output = Result<u64, E>>) -> Result<f64, E> {
+    pub(super) async fn per_call(
+        &self,
+        work: impl Future<Output = Result<u64, Error>>,
+    ) -> Result<f64, Error> {
         self.settle().await;
         let before = self.read();
         let calls = work.await?;
@@ -65,7 +68,7 @@ impl Meter {
         &self,
         target: &Target,
         work: &WorkloadGenerator,
-    ) -> Result<BTreeMap<&'static str, f64>> {
+    ) -> BTreeMap<&'static str, f64> {
         let (mut client, target) = (Client::new(SmallRng::seed_from_u64(0), 0), target.preferring(0));
         let mut by_name: BTreeMap<&'static str, Vec<Op>> = BTreeMap::new();
         // Taking a lock would change the load that follows.
@@ -77,13 +80,17 @@ impl Meter {
             let calls = async {
                 let (deadline, mut calls) = (self.env.now() + MAX_CALL_TIME, 0);
                 for op in ops.iter().take(3 * MAX_CALLS as usize).take_while(|_| self.env.now() < deadline) {
-                    op.run(&target).await.with_context(|| format!("cannot count the bytes of {name}"))?;
+                    op.run(&target).await?;
                     calls += 1;
                 }
-                anyhow::Ok(calls)
+                Ok(calls)
             };
-            bytes.insert(name, self.per_call(calls).await?);
+            match self.per_call(calls).await {
+                Ok(per_call) => _ = bytes.insert(name, per_call),
+                // The load itself reports whether the store serves it.
+                Err(error) => hayloft_common::errln!("warning: the bytes of {name} are not counted: {error}"),
+            }
         }
-        Ok(bytes)
+        bytes
     }
 }

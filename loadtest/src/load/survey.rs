@@ -208,7 +208,7 @@ impl Timeline {
         engine::fill(&Target { s3: target.s3.with_timeout(Duration::from_mins(2)), ..target.clone() }, &work)
             .await?;
         let bytes_between_sites = match meter {
-            Some(meter) => meter.of_workload(&target, &work).await?,
+            Some(meter) => meter.of_workload(&target, &work).await,
             None => BTreeMap::new(),
         };
         let (length, samples, errors, marks) = Default::default();

@@ -184,7 +184,7 @@ impl WanReport {
         if self.network.is_empty() { "real".into() } else { format!("emulated: {}", self.network) }
     }
 
-    /// The questions in the order of their first answers, each with all of them.
+    /// The questions in the order of their first answers and the traffic last, each with all of them.
     pub(super) fn questions(&self) -> Vec<(&str, Vec<&Answer>)> {
         let mut questions: Vec<(&str, Vec<&Answer>)> = Vec::new();
         for answer in &self.answers {
@@ -193,6 +193,8 @@ impl WanReport {
                 None => questions.push((&answer.question, vec![answer])),
             }
         }
+        // The idle traffic is measured first, but is not what a reader looks for first.
+        questions.sort_by_key(|(question, _)| *question == TRAFFIC_QUESTION);
         questions
     }
 

@@ -196,7 +196,7 @@ impl Page {
         self.table("Calls under load", &report.runs_table());
         for program in &report.programs {
             let title = format!("Bytes on each link during {}", program.name);
-            self.table(&title, &lines_table(&program.lines, program.seconds));
+            self.table(&title, &lines_table(&program.lines, program.line_seconds));
         }
         self.table("Search for the highest rate", &report.searches_table());
         self.table("Transfers", &report.transfers_table());

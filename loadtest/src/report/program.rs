@@ -17,7 +17,9 @@ pub struct Program {
     /// The bodies of its requests and of their responses.
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// From its start until the links were quiet again, including the idle traffic.
+    /// From its start until the links were quiet again.
+    pub line_seconds: f64,
+    /// The bytes in that time, including the idle traffic.
     pub lines: Vec<Line>,
 }
 

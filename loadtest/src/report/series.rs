@@ -77,11 +77,16 @@ fn workload_of(run: &Run) -> &str {
 }
 
 pub(super) fn figures(all: &[Series<'_>]) -> [Figures; 6] {
+    let traffic_title = if all.iter().any(|series| !series.report.programs.is_empty()) {
+        "Estimated bytes between sites for each call"
+    } else {
+        "Bytes between sites for each call"
+    };
     let [mut calls, mut loaded, mut first_byte, mut traffic, mut bytes, mut requests] = [
         ("Mean latency of single calls", "mean ms"),
         ("Median latency under load", "median ms"),
         ("Median time to the first byte under load", "first byte ms"),
-        ("Bytes between sites for each call", "kB between sites"),
+        (traffic_title, "kB between sites"),
         ("Throughput", "MB/s"),
         ("Request rate", "per second"),
     ]

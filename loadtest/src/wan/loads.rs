@@ -51,7 +51,7 @@ pub(super) async fn run(
             .with_shape(&args.shape);
             println!("{name}: writing {} objects and items", work.preload_ops().len());
             load::fill(&target.preferring(0), &work).await?;
-            let bytes_between_sites = meter.of_workload(&target, &work).await?;
+            let bytes_between_sites = meter.of_workload(&target, &work).await;
             println!("{name}: load for {} s ({load_mode})", args.seconds);
             let (samples, errors, marks) =
                 run_with_events(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref()))

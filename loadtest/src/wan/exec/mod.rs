@@ -183,6 +183,7 @@ impl Step<'_> {
         program.seconds = took.as_secs_f64();
         program.sent_bytes = exchanges.iter().map(|exchange| exchange.sent).sum();
         program.received_bytes = exchanges.iter().map(|exchange| exchange.received).sum();
+        program.line_seconds = env.now().saturating_sub(began).as_secs_f64();
         program.lines = session.emulator.lines_since(&counters);
         let mut run = Run {
             store: session.stores[0].name.clone(),
