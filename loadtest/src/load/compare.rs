@@ -100,7 +100,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
     });
     let (a, b) = (a.endpoints.concat(), b.endpoints.concat());
     let mut report = WanReport::begin(env, "compare", &format!("{a} (A) and {b} (B)"));
-    let measured = interruptible(alternate(env, args, &subjects, &mut report)).await;
+    let measured = interruptible(Box::pin(alternate(env, args, &subjects, &mut report))).await;
     let (first, second) = futures::future::join(first.close(), second.close()).await;
     report.end(measured.is_ok());
     println!(

@@ -419,7 +419,7 @@ mod tests {
             match op {
                 Op::GetHot { key } => assert_eq!(objects[&key], 200 << 10),
                 Op::GetRange { key, from, len } => {
-                    assert!([100, 4096].contains(&len) && from + len <= objects[&key])
+                    assert!([100, 4096].contains(&len) && from + len <= objects[&key]);
                 }
                 other => panic!("{other:?}"),
             }

@@ -84,7 +84,7 @@ async fn pass_on(env: &Env, program: BoxStream, gateway: &str, log: &Mutex<Vec<E
         let by_program = copy(from_program, to_gateway, observe).await;
         tap.lock().closed_by.get_or_insert(if by_program { "program" } else { "gateway" });
         // A response may still come.
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     let responses = async {
         let observe =

@@ -73,11 +73,11 @@ pub async fn soak(env: &Env, args: &SoakArgs) -> Result<()> {
         Session::of_hayloft(env, &topology, ("soak", Console::Stdout), args.dir.as_deref(), WORKERS, needed)
             .await?;
     session.report.method.push(features::DESCRIPTION.to_owned());
-    let mut timeline = interruptible(async {
+    let mut timeline = interruptible(Box::pin(async {
         let (meter, target) = (session.measure_idle(env).await, session.stores[0].target(env, 1, ROUND)?);
         let work = mixed_load(OBJECTS, &target.s3.new_prefix("mixed"));
         Timeline::prepare("hayloft", target, work, args.rate, Some(&meter)).await
-    })
+    }))
     .await?;
     let outcome = interruptible(Box::pin(run(env, &mut session, &mut timeline, args.time))).await;
     conclude(&mut session.report, &timeline);

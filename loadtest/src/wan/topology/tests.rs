@@ -126,10 +126,11 @@ fn r_is_the_distance_of_the_replica_that_completes_a_quorum() {
     topology.hosts[0].zone = "d".into();
     assert_eq!(topology.quorum_host(), Some(0));
     topology.hosts[0].roles = vec![HostRole::Storage];
-    topology.hosts[1].roles.push(HostRole::Gateway);
+    let gateway = Host { name: "a3".into(), roles: vec![HostRole::Gateway], ..topology.hosts[1].clone() };
+    topology.hosts.push(gateway);
     topology.hosts[0].nat = true;
     assert_eq!(topology.routed_round_trip(0).as_millis(), 100, "hole punching reaches an open gateway");
-    topology.hosts[1].nat = true;
+    topology.hosts[4].nat = true;
     assert_eq!((topology.routed_round_trip(0).as_millis(), topology.quorum_host()), (130, Some(3)));
 }
 
