@@ -99,7 +99,7 @@ impl<'a> Features<'a> {
                 let at = write_iso(self.env.wall_millis());
                 scratch.clear().await?;
                 self.run(
-                    &format!("bucket restore {VERSIONED} --at {at} --key {copy} --yes"),
+                    &format!("bucket restore {VERSIONED} --at {at} --key {copy} --from-points --yes"),
                     &[&self.key_option],
                 )
                 .await?;
