@@ -193,7 +193,8 @@ pub(crate) async fn output(command: Command) -> Result<String> {
     let mut command = tokio::process::Command::from(command);
     let output = tokio::time::timeout(Duration::from_mins(1), command.kill_on_drop(true).output());
     let output = output.await.with_context(|| format!("{command:?} did not end within a minute"))?;
-    let output = output.with_context(|| format!("cannot start {command:?}"))?;
+    let output =
+        output.with_context(|| format!("cannot start {}", command.as_std().get_program().display()))?;
     if !output.status.success() {
         let text = [output.stdout, output.stderr].concat();
         bail!("{command:?} failed: {}", String::from_utf8_lossy(&text).trim());

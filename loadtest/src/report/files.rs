@@ -22,7 +22,10 @@ impl Console {
     pub(crate) fn line(self, text: impl std::fmt::Display) {
         match self {
             Self::Stdout => println!("{text}"),
-            Self::Stderr => eprintln!("{text}"),
+            // A closed pipe must not cost the report.
+            Self::Stderr => {
+                drop(std::io::Write::write_all(&mut std::io::stderr(), format!("{text}\n").as_bytes()))
+            }
         }
     }
 }

@@ -94,7 +94,7 @@ pub async fn rehearse(env: &Env, args: &RehearseArgs) -> Result<()> {
 
 async fn run(env: &Env, session: &mut Session, survey: &Survey, sites: &[&str]) -> Result<()> {
     await_routes(env, session).await?;
-    let meter = session.measure_idle(env).await;
+    let meter = session.measure_settled_idle(env).await;
     let store = &session.stores[0];
     let subject = Subject { name: store.name.clone(), target: store.target(env, 1, Duration::from_mins(2))? };
     survey.run(&subject, Some(&meter), &mut session.report).await?;

@@ -31,9 +31,13 @@ pub(super) use process::Launcher;
 use std::time::Duration;
 
 const QUESTION: &str = "What did the program do?";
+/// How long a command may clean up after Ctrl-C, which the terminal sends to it as well.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
 const READING_INTERVAL: Duration = Duration::from_millis(10);
 /// That of `timeout`.
 const TIME_LIMIT_CODE: u8 = 124;
+/// That of a shell.
+const NOT_FOUND_CODE: u8 = 127;
 const METHOD: [&str; 3] = [
     "A new, encrypted cluster runs with default settings. The program uses the gateway nearest to its site, through a relay that changes no byte.",
     "A latency counts from the request's head to the end of the response, without the time to connect. A retry is a request of its own. A refusal \
@@ -123,7 +127,7 @@ async fn run_all(env: &Env, session: &mut Session, launcher: &Launcher, args: &E
         store.operator()?.run(&["key", "allow", "--create-bucket", &store.settings.access_key]).await?;
         store.target(env, 1, START_LIMIT)?.s3.delete(PROBE_KEY).await.context("cannot empty the bucket")?;
         await_routes(env, session).await?;
-        Ok(session.measure_idle(env).await)
+        Ok(session.measure_settled_idle(env).await)
     };
     let meter = interruptible(prepare).await?;
     for (number, text) in (1..).zip(&args.commands) {
@@ -140,7 +144,9 @@ async fn run_all(env: &Env, session: &mut Session, launcher: &Launcher, args: &E
         }
         session.console.line(format_args!("running {}", program.name));
         let step = Step { env, launcher, meter: &meter, text, time_limit: args.time_limit, fault };
-        step.run(session, program).await?;
+        let (name, skipped) = (program.name.clone(), args.commands.len() - number);
+        let rest = if skipped > 0 { format!(" (later commands not run: {skipped})") } else { String::new() };
+        step.run(session, program).await.with_context(|| name + &rest)?;
     }
     Ok(())
 }
@@ -161,14 +167,13 @@ impl Step<'_> {
         let (env, log) = (self.env, Mutex::new(Vec::new()));
         let (counters, began) = (session.emulator.counters(), env.now());
         let (mut readings, mut ended) = (vec![(began, self.meter.read())], None);
-        let work = async {
+        let mut work = Box::pin(async {
             let outcome = self.execute(session, &log).await;
             ended = Some(env.now());
             self.meter.settle().await;
             outcome
-        };
+        });
         let outcome = interruptible(async {
-            let mut work = std::pin::pin!(work);
             loop {
                 let outcome = tokio::time::timeout(READING_INTERVAL, &mut work).await;
                 readings.push((env.now(), self.meter.read()));
@@ -178,6 +183,11 @@ impl Step<'_> {
             }
         })
         .await;
+        if outcome.as_ref().is_err_and(anyhow::Error::is::<Interrupted>) {
+            // The interruption is the outcome, however the command ends.
+            let _ = tokio::time::timeout(INTERRUPT_GRACE, &mut work).await;
+        }
+        drop(work);
         let (exchanges, took) = (log.into_inner(), ended.unwrap_or_else(|| env.now()).saturating_sub(began));
         program.exit_code = outcome.as_ref().ok().copied();
         program.seconds = took.as_secs_f64();
@@ -234,7 +244,9 @@ impl Step<'_> {
         let mut texts =
             vec![format!("{during}{name} ran in {site} for {} s, and {end}.", short(program.seconds))];
         if exchanges.is_empty() {
-            texts.push("It sent no request to the cluster. Check that it uses AWS_ENDPOINT_URL.".to_owned());
+            let was_not_found = program.exit_code == Some(NOT_FOUND_CODE);
+            let advice = if was_not_found { "" } else { " Check that it uses AWS_ENDPOINT_URL." };
+            texts.push(format!("It sent no request to the cluster.{advice}"));
             return texts;
         }
         let (failed, errors) = exchanges.iter().fold((0, 0), |(failed, errors), exchange| {

@@ -7,9 +7,11 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use hayloft_common::env::{BoxStream, Env, Listener};
 use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 const BUFFER_SIZE: usize = 128 << 10;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The record of one connection. Dropping it records the requests that are unanswered.
 struct Tap<'a> {
@@ -33,8 +35,16 @@ impl Tap<'_> {
 impl Drop for Tap<'_> {
     fn drop(&mut self) {
         if let Some(conversation) = &mut self.conversation {
-            let reason = format!("closed early by the {}", self.closed_by.unwrap_or("program"));
-            self.log.lock().extend(conversation.abandon(self.env.now(), &reason));
+            let closed_by = self.closed_by.unwrap_or("program");
+            for mut exchange in
+                conversation.abandon(self.env.now(), &format!("closed early by the {closed_by}"))
+            {
+                // A program may read only the start of a download on purpose.
+                if closed_by == "program" && exchange.received > 0 {
+                    (exchange.failed, exchange.error) = (false, None);
+                }
+                self.log.lock().push(exchange);
+            }
         }
     }
 }
@@ -70,7 +80,9 @@ async fn copy(
 }
 
 async fn pass_on(env: &Env, program: BoxStream, gateway: &str, log: &Mutex<Vec<Exchange>>) {
-    let gateway = match env.net.dial(gateway).await {
+    // Without a limit, a gateway that is cut off would leave no trace in the report.
+    let dialled = tokio::time::timeout(CONNECT_TIMEOUT, env.net.dial(gateway)).await;
+    let gateway = match dialled.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         Ok(gateway) => gateway,
         Err(error) => {
             return log.lock().push(failed_connection(env, format!("cannot reach the gateway: {error}")));
