@@ -19,7 +19,10 @@ from botocore.credentials import Credentials
 from conftest import BIN, Cluster
 from pools import client_at
 from slow_links import Line, crowd
+from test_server import KEY, NewServer, new_server
 
+__all__ = ["new_server"]
+DECLARED = {**KEY, "HAYLOFT_BUCKETS": "photos"}
 Headers = dict[str, str]
 
 
@@ -138,41 +141,29 @@ def test_default_clients_finish_on_a_thin_uplink(
     assert upload_through_proxy(tmp_path, program, client, mib=120)["error"] is None
 
 
-def test_slow_transfers_go_on_and_do_not_starve_others(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HAYLOFT_BLOCK_RAM_BUFFER_MAX", "16MiB")
-    own = Cluster(tmp_path, storage=1, zones=1, gateways=1, replication=1).start()
-    try:
-        s3, bucket, photo = own.client(read_timeout=10), own.s3["bucket"], os.urandom(3 << 20)
-        s3.put_object(Bucket=bucket, Key="video", Body=os.urandom(16 << 20))
-        transfers = [
-            (method, s3.generate_presigned_url(f"{method.lower()}_object", {"Bucket": bucket, "Key": key}))
-            for n in range(40)
-            for method, key in (("PUT", f"backup{n}"), ("GET", "video"))
-        ]
-        with crowd(transfers, rate=10_000) as slow:
-            for _ in range(3):
-                s3.put_object(Bucket=bucket, Key="photo", Body=photo)
-                assert s3.get_object(Bucket=bucket, Key="photo")["Body"].read() == photo
-                time.sleep(1)
-            assert slow.aborted.value == 0 and slow.moved_bytes.value > 0
-    finally:
-        own.stop()
+def test_slow_transfers_go_on_and_do_not_starve_others(new_server: NewServer) -> None:
+    s3 = new_server().start(**DECLARED, HAYLOFT_BLOCK_RAM_BUFFER_MAX="16MiB").ready().client()
+    bucket, photo = "photos", os.urandom(3 << 20)
+    s3.put_object(Bucket=bucket, Key="video", Body=os.urandom(16 << 20))
+    transfers = [
+        (method, s3.generate_presigned_url(f"{method.lower()}_object", {"Bucket": bucket, "Key": key}))
+        for n in range(40)
+        for method, key in (("PUT", f"backup{n}"), ("GET", "video"))
+    ]
+    with crowd(transfers, rate=10_000) as slow:
+        for _ in range(3):
+            s3.put_object(Bucket=bucket, Key="photo", Body=photo)
+            assert s3.get_object(Bucket=bucket, Key="photo")["Body"].read() == photo
+            time.sleep(1)
+        assert slow.aborted.value == 0 and slow.moved_bytes.value > 0
 
 
-def test_a_proxy_may_pause_reading_and_passes_its_health_check_at_the_limit(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    settings = {"TRUSTED_PROXIES": "127.0.0.1", "LIMITS_BODY_TIMEOUT": "1s", "LIMITS_MAX_CONCURRENT_REQUESTS": "1"}
-    for name, value in settings.items():
-        monkeypatch.setenv(f"HAYLOFT_{name}", value)
-    own = Cluster(tmp_path, storage=1, zones=1, gateways=1, replication=1).start()
-    try:
-        s3, bucket, video = own.client(), own.s3["bucket"], os.urandom(24 << 20)
-        port = int(own.s3["endpoints"][0].rpartition(":")[2])
-        s3.put_object(Bucket=bucket, Key="video", Body=video)
-        body = s3.get_object(Bucket=bucket, Key="video")["Body"]
-        time.sleep(3)
-        assert [send(port, "GET", path, {})[0] for path in (f"/{bucket}/video", "/health/ready")] == [503, 200]
-        assert body.read() == video
-    finally:
-        own.stop()
+def test_a_proxy_may_pause_reading_and_passes_its_health_check_at_the_limit(new_server: NewServer) -> None:
+    limits = {"HAYLOFT_LIMITS_BODY_TIMEOUT": "2s", "HAYLOFT_LIMITS_MAX_CONCURRENT_REQUESTS": "2"}
+    server = new_server().start(**DECLARED, **limits, HAYLOFT_TRUSTED_PROXIES="127.0.0.1").ready()
+    s3, video = server.client(), os.urandom(24 << 20)
+    s3.put_object(Bucket="photos", Key="video", Body=video)
+    bodies = [s3.get_object(Bucket="photos", Key="video")["Body"] for _ in range(2)]
+    time.sleep(4)
+    assert [server.get(path)[0] for path in ("/photos/video", "/health/ready")] == [503, 200]
+    assert all(body.read() == video for body in bodies)
