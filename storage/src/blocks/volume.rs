@@ -16,7 +16,7 @@ use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
 use super::returns::Returns;
 use super::usage::Usage;
 use super::{BlockConfig, Purpose};
-use crate::budget::{Budget, reserve_of};
+use crate::budget::Budget;
 use crate::disk::{Access, Disk, DiskFile};
 use bytes::Bytes;
 use hayloft_common::block;
@@ -132,8 +132,6 @@ impl Volume {
             }
         }
         let total = disk.space().map_or(0, |space| space.total);
-        // A disk that is added later may be smaller than those for which the reserve was chosen.
-        let reserve_bytes = config.disk_reserve.min(if total > 0 { reserve_of(total) } else { u64::MAX });
         let file_system = disk.file_system().ok().flatten();
         let (reserve, disk) = DiskReserve::watch(disk, &config);
         let volume = Self {
@@ -153,7 +151,7 @@ impl Volume {
             missed_checks: AtomicU32::new(0),
             reopen_attempts: AtomicU32::new(0),
             is_replaced: AtomicBool::new(false),
-            budget: Arc::new(Budget::new(reserve_bytes)),
+            budget: Arc::new(Budget::new(config.disk_reserve)),
             free_bytes: AtomicU64::new(u64::MAX),
             last_write_bytes: AtomicUsize::new(0),
             monitor: Mutex::new(monitor),

@@ -12,6 +12,7 @@ use super::marker;
 use super::upkeep::has_blocks;
 use super::volume::Volume;
 use super::{AbsentDisk, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
+use crate::budget::reserve_of;
 use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -292,6 +293,13 @@ impl Inner {
         capacity: Option<u64>,
         read_only: bool,
     ) -> Arc<Volume> {
-        Arc::new(Volume::open(disk, id, capacity, read_only, self.identity, self.config.clone()))
+        // This disk may be smaller than those for which the reserve was chosen at the start.
+        let mut config = self.config.clone();
+        if let Some(reserve) = disk.space().ok().map(|space| reserve_of(space.total))
+            && reserve < config.disk_reserve
+        {
+            Arc::make_mut(&mut config).disk_reserve = reserve;
+        }
+        Arc::new(Volume::open(disk, id, capacity, read_only, self.identity, config))
     }
 }

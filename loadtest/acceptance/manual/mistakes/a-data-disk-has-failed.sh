@@ -60,6 +60,8 @@ healthy
 power_cut lyon
 on lyon sh -ec 'rm -r /mnt/disk1/hayloft; cp -a /mnt/disk2/unplugged/hayloft /mnt/disk1'
 on lyon docker start hayloft
+eventually says 'hayloft disk retire /disk1 --lost' hayloft status
+on lyon docker exec hayloft hayloft disk retire /disk1 --lost
 accept_warning 'Recovery points on lyon'
 whole lyon nantes paris
 hayloft meta snapshot

@@ -82,13 +82,13 @@ impl<'a> Machine<'a> {
         let has_capacities = dirs.iter().any(|dir| dir.capacity.is_some());
         for dir in &mut dirs {
             let mut retired = self.status.nodes.iter().flat_map(|node| &node.retired_disks);
-            let disk = self.status.disks.iter().find(|disk| Path::new(&disk.path) == dir.path);
-            let is_retiring = match disk.and_then(|disk| disk.detail.as_ref()) {
-                Some(detail) if !detail.is_offline => detail.is_retiring,
-                _ => dir.read_only || retired.any(|path| Path::new(path) == dir.path),
+            let disk = self.disks_at(&dir.path).find(|(_, detail)| !detail.is_offline);
+            let is_retiring = match disk {
+                Some((_, detail)) => detail.is_retiring,
+                None => dir.read_only || retired.any(|path| Path::new(path) == dir.path),
             };
             if std::mem::replace(&mut dir.read_only, is_retiring) != is_retiring {
-                dir.capacity = disk.filter(|_| has_capacities && !is_retiring).map(|disk| disk.total);
+                dir.capacity = disk.filter(|_| has_capacities && !is_retiring).map(|(disk, _)| disk.total);
             }
         }
         dirs
@@ -104,6 +104,12 @@ impl<'a> Machine<'a> {
     pub(super) fn disks_of(&self, number: u8) -> impl Iterator<Item = (&Disk, &DiskDetail)> {
         let is_own = move |disk: &&Disk| self.node(number).is_ok_and(|node| node.disks.contains(&disk.path));
         self.status.disks.iter().filter(is_own).filter_map(|disk| Some((disk, disk.detail.as_ref()?)))
+    }
+
+    /// The disk at `path`, and any missing one whose place it has taken.
+    pub(super) fn disks_at(&self, path: &Path) -> impl Iterator<Item = (&Disk, &DiskDetail)> {
+        let disks = self.status.disks.iter().filter(move |disk| Path::new(&disk.path) == path);
+        disks.filter_map(|disk| Some((disk, disk.detail.as_ref()?)))
     }
 
     /// Finds a disk by any spelling of its path.

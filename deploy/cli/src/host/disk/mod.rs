@@ -128,6 +128,16 @@ async fn add(machine: &mut Machine<'_>, path: &Path, key_file: Option<&Path>) ->
 }
 
 async fn retire(machine: &mut Machine<'_>, old: &Old) -> anyhow::Result<u8> {
+    if let Some(known) =
+        machine.known(&old.path).filter(|known| old.lost && is_displaced(machine, &known.path))
+    {
+        machine.change(machine.dirs(), vec![known.path.clone()]).await?;
+        machine.notes.push(format!(
+            "The disk that was at {} before is given up. The present one stays in use.",
+            known.path.display()
+        ));
+        return Ok(known.number);
+    }
     let known = find_old(machine, old)?;
     let (number, mut dirs) = (known.number, machine.dirs());
     if !dirs.iter().any(|dir| dir.node == number && dir.path != known.path && !dir.read_only) {
@@ -188,6 +198,12 @@ async fn replace(machine: &mut Machine<'_>, old: &Old, new: &Path) -> anyhow::Re
     check_fit(machine, &known, 0).with_context(|| format!("{} is added, but too small", new.display()))?;
     begin_retirement(machine, &known, old.lost).await?;
     Ok(known.number)
+}
+
+/// Whether a disk is missing from `path`, and another one is in use there.
+fn is_displaced(machine: &Machine<'_>, path: &Path) -> bool {
+    machine.disks_at(path).any(|(_, detail)| !detail.is_listed)
+        && machine.disks_at(path).any(|(_, detail)| !detail.is_offline && !detail.is_retiring)
 }
 
 /// Finds the disk, and requires `--lost` exactly if it cannot be emptied.
