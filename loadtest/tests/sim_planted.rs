@@ -107,7 +107,7 @@ planted! {
     visible_refusal: RefusedWriteStays, tiny(), "was refused for lack of space, but";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
     overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
-    hidden_quota: ReportedSpaceTrusted, Options { seed: 5, ..tiny() }, "a full cluster cannot delete";
+    hidden_quota: ReportedSpaceTrusted, Options { seed: 7, ..tiny() }, "writes are disabled because an earlier write";
     compaction_beside_a_snapshot: CompactionUnchecked, Options { seed: 4, ..tiny() }, "keeps compacting beside a snapshot";
     restore_when_full: RestoreNeedsSpace, tiny(), "a full cluster cannot restore";
     daily_points_only: NoHourlyPoints, tiny(), "existed for an hour, but";

@@ -36,7 +36,9 @@ async fn a_crowd_of_slow_transfers_finishes_and_delays_nobody() {
         let ((_, gateway), bucket) = (start(is_encrypted, BLOCK, blocks), bucket(1));
         let (gateway, bucket, free) = (&gateway, &bucket, gateway.free_memory());
         let mut video = noise(3 * BLOCK + 7, 0);
-        video.iter_mut().for_each(|byte| *byte &= if is_compressible { 3 } else { 255 });
+        for byte in &mut video {
+            *byte &= if is_compressible { 3 } else { 255 };
+        }
         put(gateway, bucket, "video", &video).await.unwrap();
         let video = &video;
         let upload = |n: u64| async move {

@@ -62,7 +62,6 @@ on lyon sh -ec 'rm -r /mnt/disk1/hayloft; cp -a /mnt/disk2/unplugged/hayloft /mn
 on lyon docker start hayloft
 eventually says 'hayloft disk retire /disk1 --lost' hayloft status
 on lyon docker exec hayloft hayloft disk retire /disk1 --lost
-accept_warning 'Recovery points on lyon'
 whole lyon nantes paris
 hayloft meta snapshot
 on lyon read_disk /mnt/disk1 --bucket photos --prefix later --to /run/later
