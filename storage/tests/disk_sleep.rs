@@ -77,6 +77,6 @@ async fn an_idle_disk_of_8_tb_wakes_at_most_once_a_day_and_sleeps_nine_tenths_of
         let Observed { wakes, awake } = observe(30 * DAY, READ_TIME, window).await;
         eprintln!("window {window:?}: {} wakes, awake for {} h", wakes.len(), awake.as_secs() / 3600);
         assert!(expected.contains(&wakes.len()) && awake < 3 * DAY, "{wakes:?}, awake for {awake:?}");
-        assert!(wakes.windows(2).all(|pair| pair[0] + DAY - 2 * SAMPLE <= pair[1]), "{wakes:?}");
+        assert!(wakes.windows(2).all(|pair| pair[0] + DAY <= pair[1] + 2 * SAMPLE), "{wakes:?}");
     }
 }

@@ -223,20 +223,7 @@ async fn rounds(
     members::start(ctx);
     for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
-        world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
-        if world.knobs.mix.has(Kind::DiskChange) {
-            world.tester.spawn("disk changes", disk_changes::operate(world.clone(), until + FAULTS_END));
-        }
-        world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
-        if world.knobs.layout_every.is_some() {
-            world.spawn_round_task("abandoned changes", abandon::run(ctx.clone(), until));
-        }
-        if options.commands {
-            world.spawn_round_task("commands", commands::run(ctx.clone(), until));
-        }
-        if options.has_points() {
-            world.spawn_round_task("recovery points", points::operate(ctx.clone(), until));
-        }
+        start_faults_and_operators(ctx, options, &ledger, until);
         members::start_byzantine_faults(ctx, Lying::WithFaults, until);
         encryption::start_round(ctx, until);
         if let Some(feed) = &feed {
@@ -307,6 +294,24 @@ async fn rounds(
             return;
         }
         world.next_round();
+    }
+}
+
+fn start_faults_and_operators(ctx: &SimContext, options: &Options, ledger: &Ledger, until: Duration) {
+    let world = &ctx.world;
+    world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
+    if world.knobs.mix.has(Kind::DiskChange) {
+        world.tester.spawn("disk changes", disk_changes::operate(world.clone(), until + FAULTS_END));
+    }
+    world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
+    if world.knobs.layout_every.is_some() {
+        world.spawn_round_task("abandoned changes", abandon::run(ctx.clone(), until));
+    }
+    if options.commands {
+        world.spawn_round_task("commands", commands::run(ctx.clone(), until));
+    }
+    if options.has_points() {
+        world.spawn_round_task("recovery points", points::operate(ctx.clone(), until));
     }
 }
 

@@ -24,7 +24,7 @@ impl Console {
             Self::Stdout => println!("{text}"),
             // A closed pipe must not cost the report.
             Self::Stderr => {
-                drop(std::io::Write::write_all(&mut std::io::stderr(), format!("{text}\n").as_bytes()))
+                drop(std::io::Write::write_all(&mut std::io::stderr(), format!("{text}\n").as_bytes()));
             }
         }
     }

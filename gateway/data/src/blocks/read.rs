@@ -94,6 +94,8 @@ impl Blocks {
                     tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
                 }
             }
+            // Waiting while holding memory would deadlock with other fetches that do the same.
+            drop(claim);
             claim = self.memory.downloads.claim(piece.block_memory()).await?;
         }
         let block = self.fetch_block(requested.entry).await?;
