@@ -85,11 +85,11 @@ planted! {
     roster_goes_back: RosterNotDurable, run(0, BRIEF), "has not saved its roster";
     removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
     late_counts: LateEventAcknowledged, run(0, BRIEF), "neither an event nor a gap";
-    fence_not_durable: FenceNotDurable, run(67, BRIEF), "gap";
+    fence_not_durable: FenceNotDurable, run(102, BRIEF), "gap";
     cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
     drop_before_gone: DropBeforeTrimmed, run(0, BRIEF), "neither an event nor a gap";
     earlier_try_no_event: NoEventForEarlierAttempt, run(2, BRIEF), "neither an event nor a gap";
-    not_withdrawn: NotWithdrawn, run(22, BRIEF), "an event of the refused request";
+    not_withdrawn: NotWithdrawn, run(45, BRIEF), "an event of the refused request";
     trim_on_quorum: TrimOnQuorum, run(1, None), "P3: the reference";
     trim_ignores_references: TrimIgnoresReferences, run(2, None), "P3: the reference";
     trim_stale_answer: TrimStaleAnswer, run(18, None), "P3: the reference";
@@ -106,7 +106,7 @@ planted! {
     misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
     visible_refusal: RefusedWriteStays, tiny(), "was refused for lack of space, but";
     refused_deletion: DeletionsNeedSpace, tiny(), "a full cluster cannot delete";
-    overfilled_conversion: TrimIgnoresPoints, Options { seed: 5, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
+    overfilled_conversion: TrimIgnoresPoints, Options { seed: 10, redundancy: Redundancy::Coding, ..tiny() }, "is overfilled";
     hidden_quota: ReportedSpaceTrusted, Options { seed: 7, ..tiny() }, "writes are disabled because an earlier write";
     compaction_beside_a_snapshot: CompactionUnchecked, Options { seed: 4, ..tiny() }, "keeps compacting beside a snapshot";
     restore_when_full: RestoreNeedsSpace, tiny(), "a full cluster cannot restore";
