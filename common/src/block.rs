@@ -99,8 +99,21 @@ pub fn encode(plain: &[u8], level: Option<i32>) -> Bytes {
 /// As [`encode`], but `None` if compression saves too little.
 pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
     let level = level.clamp(MIN_LEVEL, MAX_LEVEL);
-    let is_worth_trying = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
-    is_worth_trying.then(|| compress(plain, level, plain.len() - plain.len() / 32))?
+    if plain.len() < MIN_COMPRESS
+        || plain.len() >= MIN_SIZE_TO_SAMPLE && sampled_percent(plain, level).is_none()
+    {
+        return None;
+    }
+    let mut envelope = vec![ZSTD];
+    append_frame(&mut envelope, plain, level, max_compressed_len(plain.len())).then(|| {
+        envelope.shrink_to_fit();
+        envelope.into()
+    })
+}
+
+/// The longest result that justifies compressing a block of `len` bytes.
+pub(crate) fn max_compressed_len(len: usize) -> usize {
+    len - len / 32
 }
 
 /// Decodes an envelope, and checks that the plain block has the hash `expect` and at most `max_size` bytes.
@@ -124,57 +137,67 @@ pub fn plain(envelope: &Bytes, max_size: usize) -> Result<Bytes, EnvelopeError> 
     }
 }
 
-/// Estimates whether the block is compressible, by compressing three samples at level 1 or lower.
-fn looks_compressible(plain: &[u8], level: i32) -> bool {
-    if plain.len() < MIN_SIZE_TO_SAMPLE {
-        return true;
-    }
-    let middle = plain.len() / 2;
-    let sample =
-        [&plain[..SAMPLE_PIECE], &plain[middle..middle + SAMPLE_PIECE], &plain[plain.len() - SAMPLE_PIECE..]]
-            .concat();
-    compress(&sample, level.min(1), sample.len() - sample.len() / 64).is_some()
+/// Estimates a block's compressed size, in percent, by compressing three samples at level 1 or lower. `None` if they do not compress.
+pub(crate) fn sampled_percent(plain: &[u8], level: i32) -> Option<usize> {
+    let (middle, last) = (plain.len() / 2, plain.len().checked_sub(SAMPLE_PIECE)?);
+    let sample = [0, middle.min(last), last].map(|at| &plain[at..at + SAMPLE_PIECE]).concat();
+    let mut frame = Vec::new();
+    append_frame(&mut frame, &sample, level.min(1), sample.len() - sample.len() / 64)
+        .then(|| 100 * frame.len() / sample.len())
 }
 
-/// One zstd envelope whose payload is at most `limit` bytes; `None` if it would be longer.
-fn compress(plain: &[u8], level: i32, limit: usize) -> Option<Bytes> {
-    COMPRESSOR.with_borrow_mut(|slot| {
+/// Appends `plain` to `out` as one zstd frame, unless that would be longer than `limit`. Returns whether it did.
+pub(crate) fn append_frame(out: &mut Vec<u8>, plain: &[u8], level: i32, limit: usize) -> bool {
+    let start = out.len();
+    let written = COMPRESSOR.with_borrow_mut(|slot| {
         if slot.as_ref().is_none_or(|(cached_level, _)| *cached_level != level) {
             // Fails only when out of memory. The block is then stored raw, which is always valid.
             *slot = Some((level, Compressor::new(level).ok()?));
         }
         let (_, compressor) = slot.as_mut()?;
-        let mut envelope = vec![ZSTD];
-        envelope.reserve_exact(limit);
-        let mut out = Cursor::new(envelope);
-        out.set_position(1);
+        out.reserve_exact(limit);
+        let mut cursor = Cursor::new(&mut *out);
+        cursor.set_position(start as u64);
         // The only expected failure is that the output exceeds the buffer, which means that compression saves too little.
-        compressor.compress_to_buffer(plain, &mut out).ok()?;
-        let mut envelope = out.into_inner();
-        // `reserve_exact` may allocate more than requested, so the length limit must be checked explicitly.
-        if envelope.len() > limit + 1 {
-            return None;
-        }
-        envelope.shrink_to_fit();
-        Some(envelope.into())
-    })
+        compressor.compress_to_buffer(plain, &mut cursor).ok()
+    });
+    // The buffer may be larger than `limit`, so the length must be checked explicitly.
+    let fits = written.is_some_and(|len| len <= limit);
+    if !fits {
+        out.truncate(start);
+    }
+    fits
 }
 
-fn decompress(frame: &[u8], size: usize) -> Result<Vec<u8>, EnvelopeError> {
+/// Decompresses the zstd frame at the start of `padded` into the spare capacity of `out`, which bounds its size.
+pub(crate) fn append_plain(out: &mut Vec<u8>, padded: &[u8]) -> Result<(), EnvelopeError> {
+    let len = zstd::zstd_safe::find_frame_compressed_size(padded).ok();
+    let frame = len.and_then(|len| padded.get(..len));
+    decompress_into(out, frame.ok_or_else(|| EnvelopeError::Damaged("not a zstd frame".into()))?)
+}
+
+fn decompress_into(out: &mut Vec<u8>, frames: &[u8]) -> Result<(), EnvelopeError> {
     let damaged = |e: std::io::Error| EnvelopeError::Damaged(e.to_string());
     DECOMPRESSOR.with_borrow_mut(|slot| {
         let decompressor = match slot {
             Some(decompressor) => decompressor,
             None => slot.insert(Decompressor::new().map_err(damaged)?),
         };
-        let mut plain = Vec::with_capacity(size);
-        decompressor.decompress_to_buffer(frame, &mut plain).map_err(damaged)?;
-        if plain.len() == size {
-            Ok(plain)
-        } else {
-            Err(EnvelopeError::Damaged(format!("decompressed to {} bytes, expected {size}", plain.len())))
-        }
+        let start = out.len();
+        let mut cursor = Cursor::new(out);
+        cursor.set_position(start as u64);
+        decompressor.decompress_to_buffer(frames, &mut cursor).map(drop).map_err(damaged)
     })
+}
+
+fn decompress(frame: &[u8], size: usize) -> Result<Vec<u8>, EnvelopeError> {
+    let mut plain = Vec::with_capacity(size);
+    decompress_into(&mut plain, frame)?;
+    if plain.len() == size {
+        Ok(plain)
+    } else {
+        Err(EnvelopeError::Damaged(format!("decompressed to {} bytes, expected {size}", plain.len())))
+    }
 }
 
 #[cfg(test)]

@@ -83,6 +83,8 @@ capabilities! {
     PointReads since Release(0, 5), StorageNodes, "reading recovery points through a gateway";
     AbandonedChanges since Release(0, 6), AllMembers, "cancelling a layout change (`hayloft layout cancel`)";
     RecentlyDeleted since Release(0, 6), AllMembers, "finding recently deleted objects, and undoing a restore by its ID";
+    BlockFrames since Release(0, 6), AllMembers, "range reads of compressed, encrypted blocks";
+    FolderSkipping since Release(0, 6), StorageNodes, "listing versions by folder without reading the folders";
 }
 
 /// One use of a capability.

@@ -11,6 +11,7 @@
 
 pub mod block;
 pub mod buffers;
+pub mod cache;
 pub mod capability;
 pub mod cas;
 pub mod codec;
@@ -21,6 +22,7 @@ pub mod date;
 pub mod env;
 pub mod file;
 pub mod fragment;
+pub mod frames;
 pub mod guesses;
 pub mod hash;
 pub mod id;

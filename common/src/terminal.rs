@@ -38,9 +38,9 @@ pub fn print(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stdout(), printable_lines(text).as_bytes());
 }
 
-/// Prints [`printable_lines`] on standard error.
+/// As [`print()`], on standard error.
 pub fn eprint(text: &str) {
-    eprint!("{}", printable_lines(text));
+    let _ = std::io::Write::write_all(&mut std::io::stderr(), printable_lines(text).as_bytes());
 }
 
 /// As `println!`, with escaping. A closed pipe is not an error.

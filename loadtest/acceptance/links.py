@@ -4,6 +4,7 @@ Every connection to a storage node passes here. A cut link is silent: bytes are 
 Who connects is told from /proc, by the configuration file on its command line.
 """
 
+import collections
 import json
 import os
 import pathlib
@@ -47,6 +48,7 @@ class Links:
         self.changed = threading.Condition()
         self.cuts = set()
         self.over = False
+        self.sent = collections.Counter()  # Bytes, by sender and receiver.
         threading.Thread(target=self.begin, daemon=True).start()
 
     def begin(self):
@@ -83,6 +85,8 @@ class Links:
         try:
             while data := a.recv(65536):
                 self.wait(sender, receiver)
+                with self.changed:
+                    self.sent[sender, receiver] += len(data)
                 b.sendall(data)
             self.wait(sender, receiver)
         except OSError:

@@ -53,12 +53,14 @@ def test_the_overview_shows_zones_gateways_links_and_traffic(home: Cluster, oper
 def test_charts_show_rates_and_each_step_can_be_read(home: Cluster, operator: BrowserContext) -> None:
     idle = dict.fromkeys(["requests", "clientErrors", "serverErrors", "receivedBytes", "sentBytes"], 0)
     busy = {"requests": 300, "clientErrors": 30, "serverErrors": 15, "receivedBytes": 15_000, "sentBytes": 45_000_000}
+    busy |= {"cacheHits": 3, "cacheMisses": 1, "cacheSavedBytes": 6_000_000}
     points = [
         {"at": "2026-01-01T00:00:00Z", **idle, "latencyP50Ms": None, "latencyP99Ms": None},
         {"at": "2026-01-01T00:00:15Z", **busy, "latencyP50Ms": 12, "latencyP99Ms": 1500},
     ]
     page = with_responses(home, operator, GetClusterTraffic={"stepSecs": 15, "scope": "cluster", "points": points})
     expect(page.locator(".legend strong")).to_have_text(["20/s", "3 MB/s", "1 kB/s", "12 ms", "1.5 s", "1/s", "2/s"])
+    expect(page.get_by_text("Cache: 75 % of reads")).to_contain_text("saved 6")
     page.get_by_role("img", name="Latency in the last").press("ArrowLeft")
     expect(page.locator(".chart", has_text="Latency").locator("strong")).to_have_text(["\N{EN DASH}"] * 2)
     page.close()

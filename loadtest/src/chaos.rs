@@ -120,6 +120,7 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     };
     let TestbedArgs { programs, dir, .. } = &args.testbed;
     let mut bed = Testbed::start(env, programs, dir.as_deref(), &shape, seed, Duration::from_mins(3)).await?;
+    move_last_gateway_away(&mut bed).await?;
     let (mut ctx, prefix) = bed.workload_context("chaos");
     ctx.read_retries = 3;
     let mut schedule = Schedule::new(&mut bed, preset, seed).await?;
@@ -127,6 +128,22 @@ pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     let result = all_rounds(&mut schedule, args, &ctx, &prefix, seed, &mut tally).await;
     report(&schedule, &ctx, &tally);
     verdict::of_test("chaos", seed, bed.finish_with(result).await, "nothing lost, stale or wrong")
+}
+
+/// Gives one gateway a zone without storage nodes, so that it reads through its cache.
+async fn move_last_gateway_away(bed: &mut Testbed) -> Result<()> {
+    let storage = bed.processes.storage();
+    let gateway =
+        bed.processes.all().into_iter().rfind(|daemon| !storage.contains(daemon)).context("no gateway")?;
+    let member = bed.processes.member(gateway)?.clone();
+    let config = std::fs::read_to_string(&member.config)?;
+    std::fs::write(
+        &member.config,
+        config.replace(&format!("zone = \"{}\"", member.zone), "zone = \"apps\""),
+    )?;
+    bed.processes.stop(gateway).await?;
+    bed.ensure_started(&[gateway]).await?;
+    bed.healthy().await.map(drop)
 }
 
 async fn all_rounds(

@@ -122,6 +122,7 @@ fn message_and_reply_encodings_are_stable() {
         table::CountLocked,
         table::CheckSpace,
         table::CountKeys,
+        table::ReadFolders,
         point::FindDeleted,
     };
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();

@@ -6,6 +6,15 @@
 //! (`common/docs/design.md`, "Formats").
 
 mod reader;
+/// Splits `bytes` after their first msgpack value. `None` if they begin with none.
+pub fn split_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = bytes;
+    let mut parser = rmp_serde::Deserializer::new(&mut rest);
+    parser.set_max_depth(reader::MAX_DEPTH.into());
+    <serde::de::IgnoredAny as serde::Deserialize>::deserialize(&mut parser).ok()?;
+    Some(bytes.split_at(bytes.len() - rest.len()))
+}
+
 #[cfg(test)]
 mod tests;
 

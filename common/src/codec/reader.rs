@@ -12,7 +12,7 @@ use serde::de::{
 use std::fmt;
 
 /// The nesting limit. It is far above the depth of any of our types, and low enough to prevent a stack overflow.
-const MAX_DEPTH: u8 = 100;
+pub(super) const MAX_DEPTH: u8 = 100;
 
 /// A deserializer for one msgpack value.
 pub struct Reader<'de> {

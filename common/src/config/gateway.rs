@@ -14,6 +14,7 @@ use super::rpc_secret::RpcSecret;
 use super::s3_api::S3ApiConfig;
 use super::secret::{JOIN_TOKEN, Secret, Source};
 use super::size::{de_duration, de_usize, format_duration, format_size};
+use crate::cache::CacheLimits;
 use crate::layout::ConsistencyMode;
 use crate::limits::{
     DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, DEFAULT_K2V_VALUE, MAX_BLOCK_SIZE, MAX_INLINE, MAX_K2V_VALUE,
@@ -245,6 +246,7 @@ impl Default for LimitsConfig {
 }
 
 const MAX_DEFAULT_BLOCK_RAM: usize = 1 << 30;
+const MAX_DEFAULT_CACHE: usize = 1 << 30;
 /// What a slow transfer can hold outside `block_ram_buffer_max`, in HTTP and socket buffers.
 const MEMORY_PER_REQUEST: usize = 512 << 10;
 
@@ -257,11 +259,18 @@ pub struct CacheConfig {
     /// The time to live of an entry, at most 60 s. It bounds how long a revoked permission keeps working if the invalidation message is lost.
     #[serde(deserialize_with = "de_duration")]
     pub control_max_age: Duration,
+    /// The memory for blocks and long rows from other sites, in bytes. 0 disables that cache.
+    #[serde(deserialize_with = "de_usize")]
+    pub data_size: usize,
+    /// How long a block stays in the cache at most, also after its object was deleted.
+    #[serde(deserialize_with = "de_duration")]
+    pub data_max_age: Duration,
 }
 
 impl Default for CacheConfig {
     fn default() -> Self {
-        Self { control_entries: 10_000, control_max_age: Duration::from_secs(30) }
+        let CacheLimits { bytes: data_size, max_age: data_max_age } = CacheLimits::default();
+        Self { control_entries: 10_000, control_max_age: Duration::from_secs(30), data_size, data_max_age }
     }
 }
 
@@ -397,6 +406,9 @@ impl GatewayConfig {
         check.range("inline_max", self.inline_max, 0, MAX_INLINE.min(self.block_size), show);
         let max_buffer = usize::try_from(1_u64 << 40).unwrap_or(usize::MAX);
         check.range("block_ram_buffer_max", self.block_ram_buffer_max, 8 * self.block_size, max_buffer, show);
+        check.range("cache.data_size", self.cache.data_size, 0, max_buffer, show);
+        let (min_age, max_age) = (Duration::from_secs(1), Duration::from_hours(7 * 24));
+        check.range("cache.data_max_age", self.cache.data_max_age, min_age, max_age, format_duration);
         let limits = &self.limits;
         check.range("limits.max_header_size", limits.max_header_size, 8 << 10, 1 << 20, show);
         for (path, value) in [
@@ -521,6 +533,9 @@ impl File for GatewayConfig {
                 if memory == usize::MAX { 0 } else { (memory / 64).min(MAX_DEFAULT_BLOCK_RAM) };
             let bytes = (memory / 8).min(default_block_ram()).max(of_large_machine);
             self.block_ram_buffer_max = bytes.max(8 * self.block_size);
+        }
+        if !set.contains_key("cache.data_size") && memory != usize::MAX {
+            self.cache.data_size = (memory / 16).min(MAX_DEFAULT_CACHE);
         }
         if !set.contains_key("limits.max_concurrent_requests") {
             let limit = &mut self.limits.max_concurrent_requests;

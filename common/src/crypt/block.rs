@@ -1,12 +1,13 @@
 //! Encrypts blocks, each under a random key of its own.
 //!
-//! A block is compressed, then encrypted in segments by the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO
+//! A block is compressed, as a whole or in frames ([`crate::frames`]), then encrypted in segments by the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO
 //! 2015): the nonce is the segment's number and a last-segment flag. The result is stored as a raw block that is named by the hash of
 //! the ciphertext, so storage nodes need no key to scrub it, repair it or serve ranges of it. Each encrypted segment is exactly one leaf
 //! of the Merkle tree that verifies range reads ([`crate::slice`]).
 
 use super::sealed::{MAC_LEN, NONCE_LEN};
 use crate::buffers::Buffer;
+use crate::frames::{self, FrameIndex};
 use crate::hash::Hash;
 use crate::limits::MAX_BLOCK_SIZE;
 use crate::{block, slice};
@@ -63,6 +64,9 @@ pub struct BlockKey {
     secret: [u8; 32],
     stored_len: u32,
     flags: u8,
+    /// Set if the block is compressed in frames. Releases before 0.6 cannot decode such a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    frames: Option<FrameIndex>,
 }
 
 /// A block as it is sent to the storage nodes.
@@ -81,7 +85,6 @@ impl EncryptedBlock {
     }
 
     /// As [`EncryptedBlock::new`], but overwrites `buffer` instead of allocating one.
-    #[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "the cipher fails only beyond 64 GiB")]
     pub fn in_buffer(
         secret: [u8; 32],
         cipher: BlockCipher,
@@ -89,17 +92,46 @@ impl EncryptedBlock {
         level: Option<i32>,
         buffer: Buffer,
     ) -> Self {
-        let compressed = level.and_then(|level| block::compressed(plain, level));
-        let payload = compressed.as_deref().unwrap_or(plain);
-        let flags = if cipher == BlockCipher::ChaCha20Poly1305 { CHACHA } else { 0 }
-            | if compressed.is_some() { COMPRESSED } else { 0 };
-        let key = BlockKey { secret, stored_len: encrypted_len(payload.len()) as u32, flags };
+        match level.and_then(|level| block::compressed(plain, level)) {
+            // A compressed block must not hold more memory than it needs, so it does not use `buffer`.
+            Some(payload) => Self::encrypt(secret, cipher, &payload, (COMPRESSED, None), Buffer::default()),
+            None => Self::encrypt(secret, cipher, plain, (0, None), buffer),
+        }
+    }
+
+    /// As [`EncryptedBlock::in_buffer`], but compresses a large block in frames. Needs [`crate::capability::Capability::BlockFrames`].
+    pub fn in_frames(
+        secret: [u8; 32],
+        cipher: BlockCipher,
+        plain: &[u8],
+        level: Option<i32>,
+        buffer: Buffer,
+    ) -> Self {
+        if plain.len() <= frames::MAX_UNFRAMED {
+            return Self::in_buffer(secret, cipher, plain, level, buffer);
+        }
+        match level.and_then(|level| frames::compress(plain, level)) {
+            Some((payload, index)) => {
+                Self::encrypt(secret, cipher, &payload, (0, Some(index)), Buffer::default())
+            }
+            None => Self::encrypt(secret, cipher, plain, (0, None), buffer),
+        }
+    }
+
+    #[expect(clippy::expect_used, reason = "the cipher fails only beyond 64 GiB")]
+    fn encrypt(
+        secret: [u8; 32],
+        cipher: BlockCipher,
+        payload: &[u8],
+        (flags, frames): (u8, Option<FrameIndex>),
+        buffer: Buffer,
+    ) -> Self {
+        let flags = flags | if cipher == BlockCipher::ChaCha20Poly1305 { CHACHA } else { 0 };
+        let key = BlockKey { secret, stored_len: encrypted_len(payload.len()) as u32, flags, frames };
         super::ledger::record(&secret, &[], &[payload]);
         let aead = key.aead();
         let len = block::OVERHEAD + key.stored_len();
-        // A compressed block must not hold more memory than it needs.
-        let fits = compressed.is_none() && buffer.capacity() >= len;
-        let mut envelope = if fits { buffer } else { Vec::with_capacity(len).into() };
+        let mut envelope = if buffer.capacity() >= len { buffer } else { Vec::with_capacity(len).into() };
         envelope.resize(len, 0);
         envelope[0] = block::RAW;
         for (number, stored) in envelope[block::OVERHEAD..].chunks_mut(STORED_SEGMENT).enumerate() {
@@ -131,16 +163,19 @@ impl BlockKey {
             return Err(Undecryptable);
         }
         let mut plain = self.decrypt_segments(0, stored)?;
-        if self.flags & COMPRESSED != 0 {
+        if let Some(index) = &self.frames {
+            plain = index.decompress(&plain, &(0..len)).map_err(|_| Undecryptable)?.into();
+        } else if self.flags & COMPRESSED != 0 {
             plain = block::plain(&plain, len).map_err(|_| Undecryptable)?;
         }
         if plain.len() == len { Ok(plain) } else { Err(Undecryptable) }
     }
 
-    /// The part of the ciphertext that holds a range of the plain bytes. `None` for a compressed block, which is read whole.
+    /// The part of the ciphertext that holds a range of the plain bytes. `None` for a block that was compressed as a whole.
     pub fn stored_range(&self, range: &Range<usize>) -> Option<Range<usize>> {
-        let end = (range.end.div_ceil(SEGMENT) * STORED_SEGMENT).min(self.stored_len());
-        (self.flags & COMPRESSED == 0).then_some(range.start / SEGMENT * STORED_SEGMENT..end)
+        let payload = self.payload_range(range);
+        let end = (payload.end.div_ceil(SEGMENT) * STORED_SEGMENT).min(self.stored_len());
+        (self.flags & COMPRESSED == 0).then_some((payload.start / SEGMENT * STORED_SEGMENT).min(end)..end)
     }
 
     /// Decrypts a plaintext range. `stored` is the ciphertext selected by [`BlockKey::stored_range`].
@@ -148,9 +183,21 @@ impl BlockKey {
         if self.flags & COMPRESSED != 0 {
             return Err(Undecryptable);
         }
-        let plain = self.decrypt_segments(range.start / SEGMENT, stored.into())?;
-        let wanted = range.start % SEGMENT..range.start % SEGMENT + range.len();
-        if wanted.end <= plain.len() { Ok(plain.slice(wanted)) } else { Err(Undecryptable) }
+        let start = self.payload_range(range).start;
+        let (segments, start) = (self.decrypt_segments(start / SEGMENT, stored.into())?, start % SEGMENT);
+        match &self.frames {
+            Some(index) => {
+                let plain = index.decompress(segments.get(start..).ok_or(Undecryptable)?, range);
+                plain.map(Bytes::from).map_err(|_| Undecryptable)
+            }
+            None if start + range.len() <= segments.len() => Ok(segments.slice(start..start + range.len())),
+            None => Err(Undecryptable),
+        }
+    }
+
+    /// The position of a plain range in the bytes that were encrypted.
+    fn payload_range(&self, range: &Range<usize>) -> Range<usize> {
+        self.frames.as_ref().map_or_else(|| range.clone(), |index| index.payload_range(range))
     }
 
     /// Whether this key is usable, and a range of the ciphertext consists of whole segments.

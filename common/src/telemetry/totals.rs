@@ -1,6 +1,7 @@
 //! Sums of the request metrics of an HTTP interface, from which the traffic history is sampled.
 
 use super::metric::{ApiMetrics, SECONDS};
+use crate::cache::CacheTotals;
 use prometheus::core::Collector as _;
 use prometheus::proto::Metric;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,8 @@ pub struct RequestTotals {
     pub sent_bytes: u64,
     /// The cumulative request count of each duration histogram bucket, followed by the total (`+Inf`).
     pub latency: Vec<u64>,
+    #[serde(default, skip_serializing_if = "CacheTotals::is_zero")]
+    pub cache: CacheTotals,
 }
 
 impl RequestTotals {
@@ -42,6 +45,7 @@ impl RequestTotals {
             received_bytes: operation(self.received_bytes, other.received_bytes),
             sent_bytes: operation(self.sent_bytes, other.sent_bytes),
             latency: (0..=SECONDS.len()).map(|n| operation(bucket(self, n), bucket(other, n))).collect(),
+            cache: self.cache.combine(&other.cache, operation),
         }
     }
 
@@ -90,6 +94,7 @@ impl ApiMetrics {
             received_bytes: sum(&self.bytes, "direction", "received"),
             sent_bytes: sum(&self.bytes, "direction", "sent"),
             latency,
+            cache: CacheTotals::default(),
         }
     }
 }

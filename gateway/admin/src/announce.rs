@@ -131,11 +131,14 @@ impl Announcer {
                 .await;
             // Use the middle of the past interval, so that a timer that fires slightly early or late picks the same sample.
             let step = step_at(self.env.wall_millis().saturating_sub(interval_ms / 2));
+            let cache = self.membership.cluster().pool().cache().totals();
             let totals = self
                 .sources
                 .lock()
                 .iter()
-                .fold(RequestTotals::default(), |sum, metrics| sum.plus(&metrics.totals()));
+                .fold(RequestTotals { cache, ..RequestTotals::default() }, |sum, metrics| {
+                    sum.plus(&metrics.totals())
+                });
             let sample = traffic.entry(step).or_default();
             *sample = sample.plus(&totals.minus(&previous_totals));
             previous_totals = totals;

@@ -106,6 +106,9 @@ fn points(gateways: &[GatewayRecord], end: u64) -> Vec<TrafficPoint> {
             sent_bytes: sum.sent_bytes,
             latency_p50_ms: millis(0.5),
             latency_p99_ms: millis(0.99),
+            cache_hits: sum.cache.hits,
+            cache_misses: sum.cache.misses,
+            cache_saved_bytes: sum.cache.saved_bytes,
         }
     };
     (first..end).map(point).collect()

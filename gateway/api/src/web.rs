@@ -11,13 +11,14 @@ use crate::pipeline::{self, PipelineError};
 use crate::s3::actions::{self, Call};
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::headers::REDIRECT;
-use crate::s3::op::read_response;
+use crate::s3::op::{conditions_hold, prefetch_range, read_response};
 use crate::s3::operation::GET_OBJECT;
 use crate::s3::{S3Response, conceal};
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
+use hayloft_common::schema::{ObjectMetadata, ObjectVersion};
 use hayloft_gateway_data::control::confirmations::Item;
-use hayloft_gateway_data::{DomainError, Gateway, OpenObject};
+use hayloft_gateway_data::{ClientRead, DomainError, Gateway, OpenObject};
 use hayloft_gateway_http::access_log;
 use hayloft_gateway_http::body::{RequestBody, ResponseBody};
 use hayloft_gateway_http::observe::Endpoint;
@@ -111,7 +112,7 @@ impl WebRequest<'_> {
             return Ok(redirect(self, &to));
         }
         let key = self.website.key_of(path);
-        match self.open(&key).await {
+        match self.open(&key, Some(&self.parts.headers)).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
                     return Ok(redirect_to(StatusCode::MOVED_PERMANENTLY, to));
@@ -121,7 +122,7 @@ impl WebRequest<'_> {
             Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
-                match self.open(&self.website.key_of(&folder)).await {
+                match self.open(&self.website.key_of(&folder), None).await {
                     Ok(_) => Ok(redirect_to(StatusCode::FOUND, &folder_location(&folder))),
                     Err(_) => Err(error),
                 }
@@ -130,8 +131,8 @@ impl WebRequest<'_> {
         }
     }
 
-    /// Opens an object as an anonymous GetObject would.
-    async fn open(&self, key: &str) -> Result<(OpenObject, Permit), S3Error> {
+    /// Opens an object as an anonymous GetObject would. `headers` has the conditions of the read, unless its body is not needed.
+    async fn open(&self, key: &str, headers: Option<&HeaderMap>) -> Result<(OpenObject, Permit), S3Error> {
         let refusal = |error| match error {
             NotAuthorized::Denied { .. } => S3Error::access_denied("Access Denied"),
             NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
@@ -139,7 +140,16 @@ impl WebRequest<'_> {
         let requested =
             actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
         let permit = authorize::authorize(self.gateway, requested).await.map_err(refusal)?;
-        let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+        let headers = headers.filter(|_| self.parts.method != Method::HEAD);
+        let gets_body = |version: &ObjectVersion, metadata: &ObjectMetadata| {
+            permit.would_allow(metadata)
+                && metadata.header(REDIRECT).is_none()
+                && headers.is_some_and(|headers| conditions_hold(headers, version))
+        };
+        let client = ClientRead { customer_key: None, gets_body: &gets_body };
+        let range = headers.and_then(prefetch_range);
+        let opened = self.gateway.overlay.open_for(Some(client), permit.bucket(), key, None, range).await;
+        let mut open = match opened {
             Ok(open) => open,
             // Unlike the S3 port, a website returns 404 for a missing key if an object at that key would be public.
             Err(error @ DomainError::NoSuchKey { .. })
@@ -162,7 +172,9 @@ impl WebRequest<'_> {
         }
         let plain = default_error_page(&error, self.info);
         let Some(document) = &self.website.error_document else { return plain };
-        let Ok((open, permit)) = self.open(&document.key).await else { return plain };
+        let Ok((open, permit)) = self.open(&document.key, Some(&HeaderMap::new())).await else {
+            return plain;
+        };
         // Conditions and ranges apply only to the requested page.
         match self.response(&HeaderMap::new(), open, &permit).await {
             Ok(mut document) => {

@@ -1,4 +1,4 @@
-// The charts of requests, throughput, latency and errors.
+// The charts of requests, throughput, latency and errors, and what the cache has saved.
 
 import { h } from "../dom.js";
 import { latency, rounded, size } from "../format.js";
@@ -8,12 +8,26 @@ import { chart } from "./chart.js";
 /** @param {number} value */
 const perSecond = (value) => `${rounded(value)}/s`;
 
+/**
+ * The use of the gateways' caches. Empty while no block was read from another site.
+ * @param {Api.TrafficPoint[]} points
+ */
+function cacheSummary(points) {
+  /** @param {"cacheHits" | "cacheMisses" | "cacheSavedBytes"} field */
+  const total = (field) => points.reduce((sum, point) => sum + (point[field] ?? 0), 0);
+  const reads = total("cacheHits") + total("cacheMisses");
+  if (!reads) return "";
+  const rate = Math.round((100 * total("cacheHits")) / reads);
+  return `Cache: ${rate} % of reads from other sites were hits in the last hour, which saved ${size(total("cacheSavedBytes"))}.`;
+}
+
 export function trafficCard() {
   const requests = chart("Requests", perSecond, 1);
   const throughput = chart("Throughput", (bytes) => `${size(bytes).replace(".0 ", " ")}/s`, 1000);
   const latencies = chart("Latency", latency, 10);
   const errors = chart("Errors", perSecond, 1);
   const scope = h("span");
+  const cache = h("p", { hidden: true });
   const charts = h(
     "div",
     { class: "charts" },
@@ -23,6 +37,8 @@ export function trafficCard() {
   /** @param {Api.ClusterTraffic | Error} traffic */
   const draw = (traffic) => {
     charts.hidden = traffic instanceof Error;
+    cache.textContent = traffic instanceof Error ? "" : cacheSummary(traffic.points);
+    cache.hidden = !cache.textContent;
     if (traffic instanceof Error) {
       scope.textContent = `The history is not available: ${messageOf(traffic)}`;
       return;
@@ -46,5 +62,5 @@ export function trafficCard() {
       { name: "Client (4xx)", values: rate("clientErrors"), colour: "--soft" },
     ]);
   };
-  return { element: card("Traffic", { actions: h("small", {}, scope) }, charts), draw };
+  return { element: card("Traffic", { actions: h("small", {}, scope) }, charts, cache), draw };
 }

@@ -58,7 +58,7 @@ pub use items::error::ItemError;
 pub use items::types::*;
 pub use objects::Objects;
 pub use objects::convert::Conversion;
-pub use objects::get::OpenObject;
+pub use objects::get::{ClientRead, OpenObject};
 pub use objects::parts::DEFAULT_CHECKSUM;
 pub use objects::purge::PurgedVersion;
 pub use objects::transition::Transition;

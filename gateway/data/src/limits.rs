@@ -1,6 +1,7 @@
 //! A gateway's size and count limits, with compile-time checks of their relations. Operator settings are in `common::config::GatewayConfig`;
 //! [`DomainConfig`] is the part that the data layer reads. Safety-critical timeouts are in `common::times`.
 
+use hayloft_common::cache::CacheLimits;
 use hayloft_common::config::{BlockRelay, Compression, GatewayConfig, K2vApiConfig};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLOCKS};
 use hayloft_common::planted::PlantedBugs;
@@ -68,7 +69,7 @@ pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
 pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an open upload's checksum settings are cached.
 pub const CHECKSUM_CACHE_TTL: Duration = Duration::from_hours(24);
-/// The capacity, in blocks, of the cache of parts that this gateway stored (80 bytes each; see `objects::complete`).
+/// The capacity, in blocks, of the cache of parts that this gateway stored (144 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
 /// The limit on concurrent background fetches of whole objects from a migration origin. Range reads trigger them.
@@ -106,6 +107,8 @@ pub struct DomainConfig {
     pub control_entries: usize,
     /// A control record older than this is never used.
     pub control_max_age: Duration,
+    /// The cache of blocks and rows from other sites.
+    pub cache: CacheLimits,
     /// Index shards of new buckets (a power of two), unless the request or the layout decides.
     pub index_shards: u16,
     /// The size of the cluster decides the index shards of new buckets. Tests and the simulator set `index_shards` instead.
@@ -127,6 +130,7 @@ impl Default for DomainConfig {
             block_relay: BlockRelay::default(),
             control_entries: 10_000,
             control_max_age: Duration::from_secs(30),
+            cache: CacheLimits::default(),
             index_shards: hayloft_common::limits::DEFAULT_INDEX_SHARDS,
             shards_follow_layout: false,
             disks_are_encrypted: false,
@@ -149,6 +153,7 @@ impl From<&GatewayConfig> for DomainConfig {
             block_relay: config.block_relay,
             control_entries: config.cache.control_entries,
             control_max_age: config.cache.control_max_age,
+            cache: CacheLimits { bytes: config.cache.data_size, max_age: config.cache.data_max_age },
             shards_follow_layout: true,
             disks_are_encrypted: config.s3_api.disks_are_encrypted,
             k2v: config.k2v_api.clone(),

@@ -1,9 +1,13 @@
 //! Listings match a naive model, regardless of writes that replicas missed and of page boundaries.
 use hayloft_common::id::UploadId;
-use hayloft_gateway_data::{Bucket, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadStart};
+use hayloft_common::schema::setting::VersioningStatus;
+use hayloft_gateway_data::{
+    Bucket, Gateway, ListRequest, ListStart, ListUploads, ListVersions, Listed, UploadStart, VersionName,
+};
 use hayloft_gateway_testing::fixtures::*;
+use hayloft_gateway_testing::versions::{deletion, keep};
 use proptest::prelude::*;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A listing as S3 defines it: the keys after the start that have the prefix, rolled up at the delimiter.
@@ -86,6 +90,52 @@ proptest! {
             };
             let found = list_all(&gateway, &bucket, &list).await;
             assert_eq!(found, model(&keys, prefix, delimiter, start.as_deref().unwrap_or("")));
+        });
+    }
+
+    #[test]
+    fn a_folder_is_listed_if_it_has_any_version(
+        seed in any::<u64>(),
+        ops in prop::collection::vec((key(), 0..5), 1..60),
+        unversioned_ops in 0_usize..20,
+        shards in prop::sample::select(vec![1u16, 4]),
+        page in 1usize..12,
+        prefix in prop::sample::select(vec!["", "a", "a/", "b/a"]),
+        delimiter in prop::sample::select(vec!["/", "a", "//"]),
+    ) {
+        runtime().block_on(async {
+            let (store, gateway, bucket) = setup(seed, shards);
+            for replica in 0..3 {
+                store.set_stale(replica, 110);
+            }
+            store.set_page(page);
+            let mut versions: BTreeMap<String, Vec<VersionName>> = BTreeMap::new();
+            for (number, (key, operation)) in ops.into_iter().enumerate() {
+                if number == unversioned_ops {
+                    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+                }
+                let (names, remove) = (versions.entry(key.clone()).or_default(), |name| gateway.objects.remove(&bucket, deletion(&key, name)));
+                match operation {
+                    0 | 1 => names.push(put(&gateway, &bucket, &key, b"x").await.unwrap().version),
+                    2 if number >= unversioned_ops => names.extend(remove(None).await.unwrap().marker),
+                    _ => {
+                        names.dedup();
+                        for name in std::mem::take(names) {
+                            remove(Some(name)).await.unwrap();
+                        }
+                    }
+                }
+            }
+            store.set_dead((seed % 4) as usize % 3, seed % 4 < 3);
+            let list = ListVersions { prefix: prefix.into(), delimiter: Some(delimiter.into()), max: 1000, ..ListVersions::default() };
+            let listed = gateway.objects.list_versions(&bucket, list).await.unwrap().entries.into_iter();
+            let mut found: Vec<String> = listed.map(|entry| match entry {
+                Listed::Entry(entry) => entry.key,
+                Listed::Prefix(prefix) => prefix,
+            }).collect();
+            found.dedup();
+            versions.retain(|_, names| !names.is_empty());
+            assert_eq!(found, model(&versions.into_keys().collect(), prefix, Some(delimiter), ""));
         });
     }
 }

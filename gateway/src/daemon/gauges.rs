@@ -4,7 +4,8 @@ use crate::admin::Admin;
 use crate::admin::health::set_gauges;
 use hayloft_common::config::GatewayConfig;
 use hayloft_common::telemetry::metric::{
-    BlockBufferMetrics, ClusterMetrics, MetricError, Metrics, certificate_expiry, peer_rtt, waiting_polls,
+    BlockBufferMetrics, CacheMetrics, ClusterMetrics, MetricError, Metrics, certificate_expiry, peer_rtt,
+    waiting_polls,
 };
 use hayloft_common::telemetry::worker::WorkerMetrics;
 use hayloft_common::worker::Host as _;
@@ -19,6 +20,7 @@ pub(super) fn register(
 ) -> Result<(), MetricError> {
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;
+    let cache = CacheMetrics::new(metrics)?;
     let workers = WorkerMetrics::new(metrics)?;
     let rtt = peer_rtt(metrics)?;
     let polls = waiting_polls(metrics)?;
@@ -42,6 +44,7 @@ pub(super) fn register(
             certificate.set(i64::try_from(expiry).unwrap_or(i64::MAX));
         }
         let pool = admin.membership.cluster().pool();
+        cache.update(pool.cache());
         let now = admin.membership.cluster().env().now();
         for (node, role) in &layout.current.roles {
             let (stats, capacity) = (pool.peer_stats(*node), role.capacity.to_string());

@@ -9,6 +9,7 @@ import tempfile
 
 from . import page
 from .clusters import BenchmarkError
+from .distant_reads import distant_reads
 from .full_node import full_node, large_node
 from .home_links import home_links
 from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
@@ -22,6 +23,7 @@ MEASUREMENTS = {
     for each in (
         home_links,
         distance,
+        distant_reads,
         thin_uplink,
         slow_clients,
         reverse_proxies,

@@ -208,6 +208,29 @@ def distance(read: Read) -> Block:
     return Block(f"{table(rows)}\n\nTCP settings of the hosts: {settings}.")
 
 
+def distant_reads(read: Read) -> Block:
+    result = read("distant_reads")
+    cases = {
+        "head": "HEAD",
+        "again": "GET of 1 MiB, again",
+        "crowd": "32 first GETs of that object at once, in all",
+        "column": "One column of 0.5 MB from a Snappy Parquet file of 20 MB",
+        "ranges": "Each of 128 consecutive ranges of 64 KiB",
+        "not_modified": "GET that gets 304",
+        "anonymous": "Anonymous GET that gets 403",
+        "small_head": "With a local copy: HEAD of 16 kB",
+        "small_get": "With a local copy: GET of 16 kB",
+        "listing": "With a local copy: a listing of 1,000 keys, bytes per key",
+    }
+
+    def cell(figures: Json) -> str:
+        unit, name = next(each for each in ((1e6, "MB"), (1e3, "kB"), (1, "B")) if figures["bytes"] >= each[0] or each[0] == 1)
+        return f"{number(figures['bytes'] / unit)} {name}, {number(figures['ms'])} ms"
+
+    rows = [[name, cell(result["hayloft"][case]), cell(result["garage"][case])] for case, name in cases.items()]
+    return Block(table([["Bytes that other homes send, and median time", "Hayloft", "Garage"], *rows]))
+
+
 def wan(read: Read) -> Block:
     result, stores = read("wan"), ("hayloft", "garage", "minio")
     rows, panels = [[f"Mean latency; R is {result['round_trip_ms']:.0f} ms", *(STORES[name] for name in stores)]], []
@@ -274,6 +297,7 @@ BLOCKS: dict[str, Callable[[Read], Block]] = {
     "one_node": lambda read: comparison(read("one_node"), "Throughput of one node"),
     "tls": lambda read: comparison(read("tls"), "Throughput with and without encryption and TLS"),
     "distance": distance,
+    "distant_reads": distant_reads,
     "wan": wan,
     "thin_uplink": thin_uplink,
     "photos": photos,

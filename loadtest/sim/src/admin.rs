@@ -147,7 +147,7 @@ pub(super) async fn handle(
     let info = RequestInfo {
         id: String::new(),
         peer: String::new(),
-        tls: false,
+        tls: true,
         tls_version: None,
         slot: Slot::default(),
     };

@@ -13,8 +13,9 @@ use hayloft_common::limits::MIN_PART_SIZE;
 use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::{ObjectMetadata, StorageClass};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError, Gateway,
-    ListRequest, ListStart, Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
+    BodyChecks, Bucket, ClientRead, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError,
+    Gateway, ListRequest, ListStart, ListVersions, Listed, NamedPart, PutObject, RequestedEncryption,
+    UploadRef,
 };
 use hayloft_loadtest_core::check::{self, Fault, Violation};
 use hayloft_loadtest_core::history::{History, Outcome, State};
@@ -432,12 +433,24 @@ impl SimContext {
         key: &str,
         part: Option<f64>,
     ) -> Result<State, Failure> {
+        self.get_as(None, actor, gateway, key, part).await
+    }
+
+    /// As [`SimContext::get`]. With `client`, the gateway's cache may answer, so success does not show that the storage nodes have the data.
+    pub(super) async fn get_as(
+        &self,
+        client: Option<ClientRead<'static>>,
+        actor: &str,
+        gateway: usize,
+        key: &str,
+        part: Option<f64>,
+    ) -> Result<State, Failure> {
         let start = self.now();
         let name = key.to_owned();
         let opened = self.request(("get", 0), gateway, move |daemon| async move {
             let bucket = daemon.gateway.control.resolve(BUCKET).await?;
             let first = part.map_or(Some(0..u64::MAX), |_| None);
-            daemon.gateway.objects.open_at(&bucket, &name, None, first).await
+            daemon.gateway.objects.open_for(client, &bucket, &name, None, first).await
         });
         let (opened, end) = (opened.await, self.now());
         self.count("get", &opened);
@@ -508,9 +521,16 @@ impl SimContext {
     /// Lists with the delimiter `/`, and checks that a common prefix is listed if and only if a key exists under it.
     pub(super) async fn list_with_delimiter(&self, actor: &str, gateway: usize) -> Result<(), Failure> {
         let start = self.now();
-        let result = self
-            .request(("list with delimiter", 0), gateway, |daemon| list(daemon, 2, Some("/".into())))
-            .await;
+        // Without versioning, a listing of versions shows the same folders.
+        let of_versions = !self.world.knobs.versions && start.as_millis().is_multiple_of(2);
+        let listing = |daemon| async move {
+            if of_versions {
+                list_folders_of_versions(daemon).await
+            } else {
+                list(daemon, 2, Some("/".into())).await
+            }
+        };
+        let result = self.request(("list with delimiter", 0), gateway, listing).await;
         self.count("list with delimiter", &result);
         let listed = result.inspect_err(|failure| {
             self.world.log.event(actor, format!("list with delimiter failed: {failure}"));
@@ -540,6 +560,15 @@ fn describe_state(state: State) -> String {
         State::Absent => "absent".into(),
         State::Present { generation, len } => format!("#{generation} of {len} bytes"),
     }
+}
+
+async fn list_folders_of_versions(daemon: RunningGateway) -> Result<Vec<check::ListedSize>, DomainError> {
+    let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+    let request = ListVersions { delimiter: Some("/".into()), max: 1000, ..ListVersions::default() };
+    let entries = daemon.gateway.objects.list_versions(&bucket, request).await?.entries.into_iter();
+    Ok(entries
+        .filter_map(|entry| if let Listed::Prefix(prefix) = entry { Some((prefix, 0)) } else { None })
+        .collect())
 }
 
 async fn list(

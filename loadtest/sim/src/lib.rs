@@ -21,6 +21,8 @@ mod api;
 mod archive;
 #[cfg(test)]
 mod bridged;
+#[cfg(test)]
+mod byte_budgets;
 mod call;
 mod clients;
 mod command;

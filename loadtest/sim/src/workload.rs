@@ -3,6 +3,7 @@
 
 use super::clients::SimContext;
 use hayloft_common::limits::MIN_PART_SIZE;
+use hayloft_gateway::data::ClientRead;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
@@ -122,7 +123,8 @@ pub(super) async fn run(ctx: SimContext, client: usize, until: Duration) {
             Request::List => drop(ctx.list(&actor, gateway, random.random_range(1..=10)).await),
             Request::Get => {
                 let part = random.random_bool(0.12).then(|| random.random_range(0.0..1.0));
-                drop(ctx.get(&actor, gateway, &key, part).await);
+                let client = ClientRead { customer_key: None, gets_body: &|_, _| true };
+                drop(ctx.get_as(Some(client), &actor, gateway, &key, part).await);
             }
         }
     }

@@ -147,6 +147,7 @@ fn garage_nodes(count: usize) -> Result<Vec<GarageNode>> {
     let mut next = || addresses.next().context("too few addresses");
     let node = |number: usize| {
         Ok(GarageNode {
+            is_gateway: false,
             name: format!("node{number}"),
             zone: format!("zone{number}"),
             host: (0, Vec::new()),

@@ -26,6 +26,8 @@ pub(crate) struct Garage<'a> {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) zone: String,
+    /// It stores no data.
+    pub(crate) is_gateway: bool,
     /// The index of the node's host, and that host's command prefix.
     pub(crate) host: (usize, Vec<String>),
     pub(crate) rpc: String,
@@ -107,7 +109,10 @@ impl Garage<'_> {
         for (id, node) in ids.iter().zip(&self.nodes) {
             let id = id.split('@').next().unwrap_or(id);
             wait(&mut daemons, "a role to be assigned", async || {
-                self.run(first, &["layout", "assign", "-z", &node.zone, "-c", CAPACITY, id]).await.map(|_| ())
+                let role: &[&str] = if node.is_gateway { &["--gateway"] } else { &["-c", CAPACITY] };
+                self.run(first, &[&["layout", "assign", "-z", &node.zone], role, &[id]].concat())
+                    .await
+                    .map(|_| ())
             })
             .await?;
         }
@@ -134,6 +139,7 @@ mod tests {
         let node = Node {
             name: "node 1".into(),
             zone: "a".into(),
+            is_gateway: false,
             host: (0, Vec::new()),
             rpc: "127.0.0.1:1".into(),
             s3: "127.0.0.1:2".into(),

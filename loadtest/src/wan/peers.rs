@@ -1,4 +1,5 @@
-//! Starts other stores on the emulated network, to compare Hayloft with. Each storage host runs one node.
+//! Starts other stores on the emulated network, to compare Hayloft with. Each storage host runs one node. Garage also gets a
+//! gateway node on each gateway host whose zone has no storage.
 
 use super::emulator::Emulator;
 use super::hayloft::socket_address;
@@ -23,7 +24,9 @@ pub(super) async fn start(
     program: &Path,
 ) -> Result<Store> {
     let topology = emulator.topology();
+    let hosts = topology.nearest_first(HostRole::Storage);
     let node = |host: usize| GarageNode {
+        is_gateway: !hosts.contains(&host),
         name: topology.hosts[host].name.clone(),
         zone: topology.hosts[host].zone.clone(),
         host: (host, emulator.command_prefix(host)),
@@ -31,13 +34,16 @@ pub(super) async fn start(
         s3: socket_address(host, S3_PORT),
         admin: socket_address(host, ADMIN_PORT),
     };
-    let hosts = topology.nearest_first(HostRole::Storage).into_iter();
+    let is_distant = |gateway: &usize| {
+        hosts.iter().all(|host| topology.hosts[*host].zone != topology.hosts[*gateway].zone)
+    };
+    let gateways = topology.nearest_first(HostRole::Gateway).into_iter().filter(is_distant);
     let Running { daemons, settings } = match name {
         "garage" => {
             Garage {
                 program,
                 dir,
-                nodes: hosts.map(node).collect(),
+                nodes: hosts.iter().copied().chain(gateways).map(node).collect(),
                 replication: topology.replication,
                 synced: false,
             }
@@ -46,7 +52,8 @@ pub(super) async fn start(
         }
         "minio" => {
             let (addresses, hosts) = hosts
-                .map(|host| (socket_address(host, MINIO_PORT), (host, emulator.command_prefix(host))))
+                .iter()
+                .map(|&host| (socket_address(host, MINIO_PORT), (host, emulator.command_prefix(host))))
                 .unzip();
             start_minio_on(env, program, dir, addresses, hosts).await?
         }

@@ -19,9 +19,9 @@ use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::k2v::{
-    InsertK2v, InsertK2vReply, K2vCounts, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply,
-    ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals, ReadK2vTotalsReply, WatchK2v,
-    WatchK2vReply,
+    InsertK2v, InsertK2vReply, K2vCounts, K2vEntryRow, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v,
+    PollK2vReply, ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals,
+    ReadK2vTotalsReply, WatchK2v, WatchK2vReply,
 };
 use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
 use hayloft_proto_rpc::quorum::k2v::{PlacedRow, write_batch};
@@ -113,7 +113,7 @@ impl Service {
 
     pub(super) async fn read_k2v_items(
         &self,
-        Request { message, .. }: Request<ReadK2vItems>,
+        Request { message, may_confirm, .. }: Request<ReadK2vItems>,
     ) -> HandlerResult {
         check_at_most(message.sort_keys.len(), MAX_K2V_INSERTS, "items")?;
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
@@ -121,12 +121,18 @@ impl Service {
         let is_small = message.sort_keys.len() <= MAX_INLINE_ITEMS;
         let read = move |rows: &Rows| Ok(tables.read_k2v_items(&*rows.engine.snapshot(), &message)?);
         let rows = &self.node.rows;
-        reply(&if is_small { rows.read_inline(read).await? } else { rows.blocking(read).await? })
+        let found = if is_small { rows.read_inline(read).await? } else { rows.blocking(read).await? };
+        self.reply_or_confirm(
+            may_confirm,
+            &found,
+            TableId::K2vItem,
+            found.rows.iter().flatten().map(|row| &row[..]),
+        )
     }
 
     pub(super) async fn read_k2v_range(
         &self,
-        Request { message, .. }: Request<ReadK2vRange>,
+        Request { message, may_confirm, .. }: Request<ReadK2vRange>,
     ) -> HandlerResult {
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let plane = self.node.rows.plane()?;
@@ -136,7 +142,12 @@ impl Service {
             let log_position = k2v.log_position(&*rows.engine)?;
             tables.read_k2v_range(&*rows.engine.snapshot(), &message, log_position).map_err(RpcError::from)
         };
-        reply(&self.node.rows.blocking(read).await?)
+        let page = self.node.rows.blocking(read).await?;
+        let rows = page.entries.iter().filter_map(|entry| match &entry.row {
+            K2vEntryRow::Row(row) => Some(&row[..]),
+            K2vEntryRow::Hash(_) => None,
+        });
+        self.reply_or_confirm(may_confirm, &page, TableId::K2vItem, rows)
     }
 
     pub(super) async fn read_k2v_index(

@@ -7,6 +7,7 @@ mod block;
 mod bridge;
 mod cas;
 mod collect;
+mod confirm;
 mod feed;
 mod flow;
 mod foreign_dials;
@@ -76,6 +77,8 @@ struct Request<M> {
     body: Body,
     /// The time remaining until the call's deadline.
     time_left: Duration,
+    /// The caller accepts a hash in place of the reply's rows.
+    may_confirm: bool,
 }
 
 /// The encoded reply and its body.
@@ -114,6 +117,7 @@ handlers! {
         CountKeys => count_keys,
         ReadRow => read_row,
         ReadRange => read_range,
+        ReadFolders => read_folders,
         ListKeys => list_keys,
         ReadCounters => read_counters,
         CountLocked => count_locked,
@@ -281,6 +285,7 @@ impl Service {
             message,
             body: call.body,
             time_left: call.deadline,
+            may_confirm: message::confirmation::is_permitted(&call.head),
         })
     }
 }

@@ -124,6 +124,7 @@ impl Service {
             message: message.write,
             body: Body::empty(),
             time_left,
+            may_confirm: false,
         })
         .await
     }

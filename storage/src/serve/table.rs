@@ -5,6 +5,7 @@ use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::budget::Priority;
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
+use crate::tables::read::Folders;
 use crate::tables::with_row;
 use hayloft_common::capability::Capability;
 use hayloft_common::codec;
@@ -18,8 +19,9 @@ use hayloft_common::sealing::Sealable as _;
 use hayloft_proto_rpc::error::RpcError;
 use hayloft_proto_rpc::message::Senders;
 use hayloft_proto_rpc::message::table::{
-    CheckSpace, CountKeys, CountLocked, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply,
-    ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
+    CheckSpace, CountKeys, CountLocked, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadFolders,
+    ReadFoldersReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows,
+    WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -103,12 +105,13 @@ impl Service {
 
     pub(super) async fn read_row(
         &self,
-        Request { message, protocol, .. }: Request<ReadRow>,
+        Request { message, protocol, may_confirm, .. }: Request<ReadRow>,
     ) -> HandlerResult {
         self.check_decided(&message).await?;
+        let table = message.table;
         let mut found = self.stored_row(message).await?;
         found.evidence.take_if(|_| protocol < FIRST_LENIENT_PROTOCOL);
-        reply(&found)
+        self.reply_or_confirm(may_confirm, &found, table, found.row.iter().map(|row| &row[..]))
     }
 
     pub(super) async fn stored_row(&self, request: ReadRow) -> Result<ReadRowReply, RpcError> {
@@ -132,17 +135,44 @@ impl Service {
 
     pub(super) async fn read_range(
         &self,
-        Request { message, protocol, .. }: Request<ReadRange>,
+        Request { message, protocol, may_confirm, .. }: Request<ReadRange>,
     ) -> HandlerResult {
-        let is_requested = |row: &ObjectRow| row.sort_key() >= message.from;
-        let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
-        let to = message.to.clone();
-        let mut page = self.stored_range(message).await?;
-        undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
+        let table = message.table;
+        let mut page = self.decided_range(message, None).await?.into_range();
         if protocol < FIRST_LENIENT_PROTOCOL {
             page.evidence.clear();
         }
-        reply(&page)
+        self.reply_or_confirm(may_confirm, &page, table, page.rows.iter().map(|row| &row[..]))
+    }
+
+    pub(super) async fn read_folders(
+        &self,
+        Request { message, may_confirm, .. }: Request<ReadFolders>,
+    ) -> HandlerResult {
+        let ReadFolders { range, prefix, delimiter } = message;
+        if range.table != TableId::Object || delimiter.is_empty() {
+            return Err(RpcError::bad_request("folders need the object table and a delimiter"));
+        }
+        let page = self.decided_range(range, Some(Folders { prefix, delimiter })).await?;
+        self.reply_or_confirm(may_confirm, &page, TableId::Object, page.rows.iter().map(|row| &row[..]))
+    }
+
+    /// A page of a range. Fails if a write in it that a crash interrupted is still undecided.
+    async fn decided_range(
+        &self,
+        range: ReadRange,
+        folders: Option<Folders>,
+    ) -> Result<ReadFoldersReply, RpcError> {
+        let is_requested = |row: &ObjectRow| row.sort_key() >= range.from;
+        let undecided = self.undecided(range.table, &range.partition_key, is_requested).await?;
+        let to = range.to.clone();
+        let read = self
+            .node
+            .rows
+            .read_tables(move |tables, view| tables.read_folders(view, &range, folders.as_ref()));
+        let page = read.await?;
+        undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
+        Ok(page)
     }
 
     pub(super) async fn stored_range(&self, request: ReadRange) -> Result<ReadRangeReply, RpcError> {
@@ -151,17 +181,22 @@ impl Service {
 
     pub(super) async fn list_keys(
         &self,
-        Request { message, protocol, .. }: Request<ListKeys>,
+        Request { message, protocol, may_confirm, .. }: Request<ListKeys>,
     ) -> HandlerResult {
         let is_requested =
             |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
         let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
+        let table = message.table;
         let mut page = self.stored_keys(message).await?;
         undecided.check_list(&page)?;
         if protocol < FIRST_LENIENT_PROTOCOL {
             page.evidence.clear();
         }
-        reply(&page)
+        let rows = page
+            .entries
+            .iter()
+            .map(|(ListEntry::Row(row) | ListEntry::Prefix { witness: row, .. })| &row[..]);
+        self.reply_or_confirm(may_confirm, &page, table, rows)
     }
 
     pub(super) async fn stored_keys(&self, request: ListKeys) -> Result<ListKeysReply, RpcError> {

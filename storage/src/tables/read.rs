@@ -13,7 +13,7 @@ use hayloft_common::codec;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{ObjectRow, Row, TableId, sort_key};
 use hayloft_proto_rpc::message::table::{
-    IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+    IndexCounters, ReadCounters, ReadFoldersReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -96,6 +96,26 @@ impl Tables {
         request: &ReadRange,
         direction: Direction,
     ) -> Result<ReadRangeReply, TablesError> {
+        self.scan_range(view, request, direction, None).map(ReadFoldersReply::into_range)
+    }
+
+    /// As [`Tables::read_range`]. With `folders`, it skips the rest of a folder after the first version in it.
+    pub fn read_folders(
+        &self,
+        view: &dyn View,
+        request: &ReadRange,
+        folders: Option<&Folders>,
+    ) -> Result<ReadFoldersReply, TablesError> {
+        self.scan_range(view, request, Direction::Forward, folders)
+    }
+
+    fn scan_range(
+        self,
+        view: &dyn View,
+        request: &ReadRange,
+        direction: Direction,
+        folders: Option<&Folders>,
+    ) -> Result<ReadFoldersReply, TablesError> {
         let base = self.key(&request.partition_key, &[]).base().to_vec();
         let range = self.rows_between(
             &request.partition_key,
@@ -104,7 +124,7 @@ impl Tables {
         );
         let omitter = Omitter::new(request.omit).filter(|_| direction == Direction::Forward);
         let mut page = Page::new(request.table, request.limit, omitter);
-        let mut last = None;
+        let (mut last, mut skips) = (None, Vec::new());
         try_scan(view, Space::Table(request.table), &range, direction, |key, value| {
             let sort_key = &key[base.len()..];
             if page.is_full() {
@@ -120,15 +140,19 @@ impl Tables {
             }
             let stored = Stored::parse(request.table, key, value)?;
             let evidence = decided::evidence(view, request.table, key, &stored)?;
+            let folder = folders.and_then(|folders| folders.shown_by(&stored));
             page.add_row(key, base.len(), stored, evidence);
-            Ok(Step::Next)
+            let Some(folder) = folder else { return Ok(Step::Next) };
+            skips.push(page.rows.len() as u32 - 1);
+            Ok(range::after_prefix(&[&base[..], &folder].concat()).map_or(Step::Stop, Step::Seek))
         })?;
         let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
-        Ok(ReadRangeReply {
+        Ok(ReadFoldersReply {
             rows: page.rows,
             next: page.next.map(ByteBuf::from),
             omitted,
             evidence: page.evidence,
+            skips,
         })
     }
 
@@ -149,6 +173,21 @@ impl Tables {
             None => range::after_prefix(first.base()),
         };
         KeyRange { from: first.as_bytes().to_vec(), to }
+    }
+}
+
+/// The common prefixes of a listing of versions.
+pub struct Folders {
+    pub prefix: String,
+    pub delimiter: String,
+}
+
+impl Folders {
+    /// The escaped folder of an object row that a listing of versions would show.
+    fn shown_by(&self, stored: &Stored) -> Option<Vec<u8>> {
+        let row: ObjectRow = stored.live.then(|| codec::decode(&stored.short).ok())??;
+        let end = self.prefix.len() + row.key.strip_prefix(&self.prefix)?.find(&self.delimiter)?;
+        (!row.has_version_row()).then(|| sort_key::prefix(&row.key.as_bytes()[..end + self.delimiter.len()]))
     }
 }
 

@@ -16,7 +16,7 @@ use hayloft_gateway_api::authorize::{self, AccessRequest, NotAuthorized, Permit,
 use hayloft_gateway_api::s3::actions::{self, Call};
 use hayloft_gateway_api::s3::operation::{GET_OBJECT, LIST_OBJECTS};
 use hayloft_gateway_data::restore::PastBucket;
-use hayloft_gateway_data::{DomainError, Gateway, ListRequest, ListStart, Listed, OpenObject};
+use hayloft_gateway_data::{ClientRead, DomainError, Gateway, ListRequest, ListStart, Listed, OpenObject};
 use hayloft_gateway_http::access_log;
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::percent::encode;
@@ -176,7 +176,9 @@ async fn open(
         }
         Err(NotAuthorized::Failed(error)) => return Err(error),
     };
-    match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+    let gets_body = |_: &_, metadata: &_| permit.would_allow(metadata);
+    let client = ClientRead { customer_key: None, gets_body: &gets_body };
+    match gateway.overlay.open_for(Some(client), permit.bucket(), key, None, Some(0..u64::MAX)).await {
         Ok(open) if permit.check_object(open.head.metadata()).is_err() => Ok(Err(Skipped::Denied)),
         opened => unlocked(opened),
     }

@@ -321,6 +321,12 @@ impl Decision {
     }
 
     fn allows_object(&self, request: &AccessRequest, metadata: &ObjectMetadata) -> bool {
+        let is_allowed = self.would_allow_object(request, metadata);
+        self.awaits_acl.store(!is_allowed, Ordering::Relaxed);
+        is_allowed
+    }
+
+    fn would_allow_object(&self, request: &AccessRequest, metadata: &ObjectMetadata) -> bool {
         let outcome = if self.needs_tags(request) {
             let existing_tags = &metadata.tags().tags;
             decide::all_actions(&self.access, ConditionValues { existing_tags, ..self.values(request) })
@@ -333,14 +339,12 @@ impl Decision {
             "s3:PutObjectAcl" | "s3:PutObjectVersionAcl" => Permission::WriteAcp,
             _ => Permission::Read,
         };
-        let is_allowed = match outcome {
+        match outcome {
             AccessDecision::CheckObjectAcl => {
                 self.access.rules.acl_grants(&metadata.acl(), permission, request.requester.key_id())
             }
             outcome => outcome != AccessDecision::Deny,
-        };
-        self.awaits_acl.store(!is_allowed, Ordering::Relaxed);
-        is_allowed
+        }
     }
 
     /// Whether the caller may learn that an object is missing: as in S3, only callers who may list it.
@@ -409,6 +413,11 @@ impl Permit {
     /// the time of the decision.
     pub fn check_object(&self, metadata: &ObjectMetadata) -> Result<(), NotAuthorized> {
         if self.decision.allows_object(&self.request, metadata) { Ok(()) } else { Err(self.denied()) }
+    }
+
+    /// Whether [`Permit::check_object`] would succeed. It settles nothing, so `metadata` may be stale.
+    pub fn would_allow(&self, metadata: &ObjectMetadata) -> bool {
+        self.decision.would_allow_object(&self.request, metadata)
     }
 
     /// Whether the permit still depends on [`Permit::check_object`]. While it does, no result may reach the caller.

@@ -7,6 +7,7 @@
 
 use super::Blocks;
 use super::budget::{Claim, hold};
+use super::cached::Caching;
 use super::client_speed::ClientSpeed;
 use super::encrypt::inline_bytes;
 use super::read::{Fetch, Piece, Plan};
@@ -33,6 +34,7 @@ pub(crate) fn read(
     range: Range<u64>,
     customer_key: Option<CustomerKey>,
     prefetched: Option<Fetch>,
+    caching: Caching,
 ) -> BoxStream<'static, DomainResult<Bytes>> {
     if range.is_empty() {
         return stream::empty().boxed();
@@ -46,7 +48,7 @@ pub(crate) fn read(
         });
         return stream::once(async move { piece }).boxed();
     }
-    Download::new(blocks, Plan::new(version, data, range), customer_key, prefetched).into_stream()
+    Download::new(blocks, Plan::new(version, data, range), customer_key, prefetched, caching).into_stream()
 }
 
 /// A fetched piece that is handed over in copies.
@@ -82,6 +84,7 @@ struct Download {
     is_watched: bool,
     prefetched: Option<Fetch>,
     customer_key: Option<CustomerKey>,
+    caching: Caching,
 }
 
 impl Download {
@@ -90,6 +93,7 @@ impl Download {
         plan: Plan,
         customer_key: Option<CustomerKey>,
         prefetched: Option<Fetch>,
+        caching: Caching,
     ) -> Self {
         Self {
             current: None,
@@ -103,6 +107,7 @@ impl Download {
             is_watched: false,
             prefetched,
             customer_key,
+            caching,
             blocks,
         }
     }
@@ -259,7 +264,7 @@ impl Download {
             };
             self.transfer
                 .record_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
-            self.fetches.push_back((Fetch::start(&self.blocks, piece, claim), slow_claim));
+            self.fetches.push_back((Fetch::start(&self.blocks, piece, claim, self.caching), slow_claim));
         }
         Ok(())
     }

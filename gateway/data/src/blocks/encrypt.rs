@@ -8,7 +8,9 @@ use super::receive::EncodedBlock;
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::block;
 use hayloft_common::buffers::Buffer;
+use hayloft_common::capability::Capability;
 use hayloft_common::crypt::{BlockCipher, CustomerKey, EncryptedBlock, Undecryptable, encrypted_len};
+use hayloft_common::frames::MAX_UNFRAMED;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{BlockEntry, ObjectData};
@@ -20,13 +22,16 @@ pub(super) struct BlockSecret {
     customer_key: Option<CustomerKey>,
     /// Receives the ciphertext.
     buffer: Buffer,
+    /// All members can read a block that is compressed in frames.
+    may_use_frames: bool,
 }
 
 impl BlockSecret {
     /// `plain` must not be longer than `MAX_PLAIN_BLOCK`.
     pub(super) fn encrypt(self, plain: &[u8], level: Option<i32>) -> EncodedBlock {
+        let encrypt = if self.may_use_frames { EncryptedBlock::in_frames } else { EncryptedBlock::in_buffer };
         let EncryptedBlock { hash, key, envelope } =
-            EncryptedBlock::in_buffer(self.secret, BlockCipher::fastest(), plain, level, self.buffer);
+            encrypt(self.secret, BlockCipher::fastest(), plain, level, self.buffer);
         let entry = BlockEntry { hash, len: plain.len() as u32, key: Some(key) };
         EncodedBlock { entry: masked(entry, self.customer_key.as_ref()), envelope }
     }
@@ -92,7 +97,8 @@ impl Blocks {
             self.rows.env.random_bytes()
         };
         let buffer = self.buffers.take(block::OVERHEAD + encrypted_len(len));
-        BlockSecret { secret, customer_key: customer_key.cloned(), buffer }
+        let may_use_frames = len > MAX_UNFRAMED && self.rows.store.require(Capability::BlockFrames).is_ok();
+        BlockSecret { secret, customer_key: customer_key.cloned(), buffer, may_use_frames }
     }
 
     /// Encodes a small object for its row. Cluster encryption covers the whole row, so only SSE-C needs an encrypted inline block.

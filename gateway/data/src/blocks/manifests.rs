@@ -1,9 +1,10 @@
 //! Writes, reads and caches the manifest rows that hold long block lists. A committed version's lists never change.
 
-use super::{Blocks, ListId};
+use super::Blocks;
 use crate::error::{DomainError, DomainResult};
 use crate::rows::all;
 use crate::store::row_bytes;
+use hayloft_common::cache::ReadCache;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
@@ -30,7 +31,7 @@ impl Blocks {
                 row_bytes(&ManifestRow { version, chunk, blocks, deleted: false, sealed: None })
             })
             .collect();
-        // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
+        // Eight chunks fit easily in a frame: each has 36 KiB, or up to 150 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
         let placement = placement_hash_of(&version.0);
         let write = |batch| self.rows.store.write_rows(placement, WriteMode::Put, batch);
@@ -81,21 +82,28 @@ impl Blocks {
         version: VersionId,
         chunk: u32,
         digests: &[Hash],
-    ) -> DomainResult<Arc<[BlockEntry]>> {
-        let id = (version, chunk, digests.get(chunk as usize).copied());
-        if let Some(blocks) = self.manifests.lock().get(&id) {
-            return Ok(blocks.clone());
+    ) -> DomainResult<Arc<Vec<BlockEntry>>> {
+        let digest = digests.get(chunk as usize);
+        let key =
+            ReadCache::key("block list", &[&version.0, &chunk.to_be_bytes(), digest.map_or(&[], |it| &it.0)]);
+        if let Some(blocks) = self.cache.get(&key) {
+            return Ok(blocks);
         }
-        let blocks: Arc<[BlockEntry]> = match self.read_nearest_manifest(id).await {
-            Some(blocks) => blocks.into(),
-            None => self.read_object_manifest(version, chunk, digests).await?.into(),
-        };
-        self.manifests.lock().put(id, blocks.clone());
+        let blocks = Arc::new(match self.read_nearest_manifest(version, chunk, digest.copied()).await {
+            Some(blocks) => blocks,
+            None => self.read_object_manifest(version, chunk, digests).await?,
+        });
+        self.cache.insert(key, blocks.clone(), blocks.capacity() * size_of::<BlockEntry>());
         Ok(blocks)
     }
 
     /// `None` unless the nearest replica's list matches the digest. Unencrypted lists have none.
-    async fn read_nearest_manifest(&self, (version, chunk, digest): ListId) -> Option<Vec<BlockEntry>> {
+    async fn read_nearest_manifest(
+        &self,
+        version: VersionId,
+        chunk: u32,
+        digest: Option<Hash>,
+    ) -> Option<Vec<BlockEntry>> {
         let (digest, sort_key) = (digest?, chunk.to_be_bytes().to_vec());
         let request = ReadRow { table: TableId::Manifest, partition_key: version.0.to_vec(), sort_key };
         let row: ManifestRow = codec::decode(&self.rows.store.read_nearest_row(request).await.ok()??).ok()?;

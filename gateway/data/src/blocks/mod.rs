@@ -3,6 +3,7 @@
 pub mod body;
 pub(crate) mod budget;
 mod buffer;
+pub(crate) mod cached;
 pub(crate) mod checksum;
 mod client_speed;
 pub mod digest;
@@ -11,6 +12,7 @@ pub(crate) mod encrypt;
 mod manifests;
 mod part_order;
 pub mod read;
+mod read_ahead;
 pub(crate) mod receive;
 pub(crate) mod references;
 mod restore;
@@ -21,27 +23,17 @@ use crate::rows::Rows;
 use budget::Memory;
 use hayloft_common::block;
 use hayloft_common::buffers::BufferPool;
+use hayloft_common::cache::{CacheLimits, ReadCache};
 use hayloft_common::crypt::encrypted_len;
-use hayloft_common::hash::Hash;
-use hayloft_common::id::VersionId;
 use hayloft_common::md5::Md5Batcher;
-use hayloft_common::schema::BlockEntry;
 use hayloft_proto::transport::flow_control::window::Transfer;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
-use lru::LruCache;
-use parking_lot::Mutex;
 use part_order::PartOrder;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// A hard disk must be able to read this many blocks well within a call's deadline.
 const MAX_RESTORING: usize = 64;
-/// Each block list covers 1 GiB of an object, and takes 80 KiB.
-const CACHED_LISTS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
-
-/// A version, the number of its block list, and the digest against which that was checked.
-type ListId = (VersionId, u32, Option<Hash>);
 
 /// The blocks of all versions, with their references. A gateway has one instance.
 pub(crate) struct Blocks {
@@ -56,7 +48,10 @@ pub(crate) struct Blocks {
     pub(crate) config: DomainConfig,
     /// Limits the blocks that nodes verify for restores.
     restoring: Semaphore,
-    manifests: Mutex<LruCache<ListId, Arc<[BlockEntry]>>>,
+    /// For blocks from other sites, and block lists.
+    cache: ReadCache,
+    in_flight: cached::InFlight,
+    sequences: read_ahead::Sequences,
 }
 
 impl Blocks {
@@ -66,13 +61,18 @@ impl Blocks {
         Self {
             buffers: BufferPool::new(rows.env.clone(), full_block, memory.uploads.free()),
             restoring,
+            cache: rows
+                .store
+                .cache()
+                .unwrap_or_else(|| ReadCache::new(rows.env.clone(), CacheLimits::default())),
+            in_flight: cached::InFlight::default(),
+            sequences: read_ahead::Sequences::default(),
             flow: rows.store.flow(),
             part_order: PartOrder::default(),
             rows,
             memory,
             md5: Arc::default(),
             config,
-            manifests: Mutex::new(LruCache::new(CACHED_LISTS)),
         }
     }
 

@@ -7,11 +7,14 @@
 //! `download` decides what to fetch and what to keep. A raw block is never copied for a fast client, a compressed one once; a block costs
 //! about five allocations. A long block list is stored in separate manifest rows, which are read on demand, one per GiB, and cached.
 //!
-//! An encrypted block is decrypted in place. If it was compressed first, it must be fetched whole. A prefetch starts before the
+//! Clients read distant blocks through a cache (`cached`, `read_ahead`).
+//!
+//! An encrypted block is decrypted in place. If it was compressed as a whole, and not in frames, it must be fetched whole. A prefetch starts before the
 //! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
 
 use super::Blocks;
 use super::budget::{Claim, hold};
+use super::cached::{Caching, Reader, Unit};
 use super::encrypt::{undecryptable, unmasked};
 use crate::error::{DomainError, DomainResult};
 use bytes::Bytes;
@@ -47,11 +50,11 @@ impl Drop for Fetch {
 
 impl Fetch {
     /// `claim` must cover [`Piece::memory`].
-    pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
+    pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim, caching: Caching) -> Self {
         let (done, result) = oneshot::channel();
         let (fetcher, requested) = (blocks.clone(), piece.clone());
         let fetch = async move {
-            let fetched = fetcher.fetch(requested, claim).await;
+            let fetched = fetcher.fetch(requested, claim, caching).await;
             // The receiver is gone if the client has disconnected.
             let _ = done.send(fetched);
         };
@@ -83,27 +86,62 @@ impl Fetch {
 
 impl Blocks {
     /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
-    async fn fetch(&self, piece: Piece, mut claim: Claim) -> DomainResult<(Bytes, Claim)> {
+    async fn fetch(&self, piece: Piece, mut claim: Claim, caching: Caching) -> DomainResult<(Bytes, Claim)> {
         let stored = piece.stored();
         let requested = if piece.is_masked() { &stored } else { &piece };
+        if caching == Caching::Use && self.is_distant(&piece.entry) {
+            // Boxed, to keep the future of a nearby fetch small.
+            let (bytes, claim) = Box::pin(self.fetch_cached(&piece, claim, Reader::Client)).await?;
+            return Ok((requested.decrypt(bytes)?, claim));
+        }
         if stored.is_small() {
-            match self.rows.store.get_slice(requested.entry, stored.from..stored.to).await {
-                Ok(slice) => return Ok((requested.decrypt(slice)?, claim)),
-                // Older nodes do not support slices, and the fragment that has this one may be out of reach.
-                Err(error) => {
-                    tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
-                }
+            if let Some(slice) = self.fetch_slice(requested.entry, stored.from..stored.to).await {
+                return Ok((requested.decrypt(slice)?, claim));
             }
-            // Waiting while holding memory would deadlock with other fetches that do the same.
-            drop(claim);
-            claim = self.memory.downloads.claim(piece.block_memory()).await?;
+            claim = self.claim_block(&piece, claim).await?;
         }
         let block = self.fetch_block(requested.entry).await?;
         Ok((block.slice(requested.from..requested.to), claim))
     }
 
+    /// The stored bytes of a piece, through the cache.
+    pub(super) async fn fetch_cached(
+        &self,
+        piece: &Piece,
+        claim: Claim,
+        reader: Reader,
+    ) -> DomainResult<(Bytes, Claim)> {
+        let stored = piece.stored();
+        let read = |unit| self.read_cached(piece.entry, stored.from..stored.to, unit, reader);
+        if let Some(bytes) = read(Unit::Slice).await? {
+            return Ok((bytes, claim));
+        }
+        let claim = self.claim_block(piece, claim).await?;
+        let bytes = read(Unit::Block).await?;
+        Ok((bytes.ok_or_else(|| DomainError::Internal("a block fetch returned nothing".into()))?, claim))
+    }
+
+    /// Exchanges the claim for a piece for one that covers its whole block.
+    async fn claim_block(&self, piece: &Piece, claim: Claim) -> DomainResult<Claim> {
+        if claim.bytes() >= piece.block_memory() {
+            return Ok(claim);
+        }
+        // Waiting while holding memory would deadlock with other fetches that do the same.
+        drop(claim);
+        self.memory.downloads.claim(piece.block_memory()).await
+    }
+
+    /// A range of a block's stored bytes. `None` if the whole block has to be fetched instead: older nodes do not support slices, and the
+    /// fragment that has this one may be out of reach.
+    pub(super) async fn fetch_slice(&self, entry: BlockEntry, range: Range<usize>) -> Option<Bytes> {
+        let slice = self.rows.store.get_slice(entry, range).await;
+        slice
+            .inspect_err(|error| tracing::debug!(block = %entry.hash, %error, "fetching a whole block instead of a slice"))
+            .ok()
+    }
+
     /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
-    async fn fetch_block(&self, entry: BlockEntry) -> DomainResult<Bytes> {
+    pub(super) async fn fetch_block(&self, entry: BlockEntry) -> DomainResult<Bytes> {
         let (len, mut retries) = (entry.len as usize, 0);
         loop {
             let fetched = match entry.key {
@@ -162,7 +200,7 @@ impl Piece {
     }
 
     /// Maps this piece to the range of stored bytes that contains it. The result has no key, so fetching it does not decrypt.
-    fn stored(&self) -> Self {
+    pub(super) fn stored(&self) -> Self {
         let Some(key) = self.entry.key else { return self.clone() };
         let entry = BlockEntry { hash: self.entry.hash, len: key.stored_len() as u32, key: None };
         let range = key.stored_range(&(self.from..self.to)).unwrap_or(0..key.stored_len());
@@ -173,7 +211,7 @@ impl Piece {
     fn decrypt(&self, stored: Bytes) -> DomainResult<Bytes> {
         let Some(key) = self.entry.key else { return Ok(stored) };
         let range = self.from..self.to;
-        let plain = if key.stored_range(&range).is_some() {
+        let plain = if key.stored_range(&range).is_some() && !self.is_whole() {
             key.decrypt_range(&stored, &range)
         } else {
             key.decrypt(stored, self.entry.len as usize).map(|plain| plain.slice(range))
@@ -186,7 +224,7 @@ impl Piece {
     }
 
     /// Whether a [`Piece::stored`] is small enough to fetch as a slice.
-    fn is_small(&self) -> bool {
+    pub(super) fn is_small(&self) -> bool {
         let (len, range) = (self.entry.len as usize, self.from..self.to);
         2 * range.len() <= len && slice::exists(len, &range)
     }
@@ -194,10 +232,14 @@ impl Piece {
     /// The memory needed to fetch this piece.
     pub(crate) fn memory(&self) -> usize {
         let stored = self.stored();
-        if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
+        if stored.is_small() {
+            slice::max_size(&(stored.from..stored.to)).max(self.to - self.from)
+        } else {
+            self.block_memory()
+        }
     }
 
-    fn block_memory(&self) -> usize {
+    pub(super) fn block_memory(&self) -> usize {
         self.entry.stored_len().max(self.entry.len as usize)
     }
 }
@@ -233,6 +275,11 @@ impl Plan {
         }
     }
 
+    /// One of the object's blocks, if any entry is loaded.
+    pub(super) fn first_block(&self) -> Option<&BlockEntry> {
+        self.blocks.front()
+    }
+
     /// The next piece from the block entries already loaded.
     pub(super) fn pop(&mut self) -> Option<Piece> {
         while self.position < self.range.end {
@@ -261,7 +308,7 @@ impl Plan {
                 return Err(DomainError::Damaged { detail });
             }
             let list = blocks.read_cached_manifest(self.version, self.chunk, &self.digests).await?;
-            let mut blocks = VecDeque::from(list.to_vec());
+            let mut blocks = VecDeque::from(Vec::clone(&list));
             if self.chunk == 0 {
                 // `first` repeats the start of row 0, so skip the blocks already used.
                 let mut skip = self.position;

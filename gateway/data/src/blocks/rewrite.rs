@@ -6,6 +6,7 @@
 
 use super::Blocks;
 use super::budget::hold;
+use super::cached::Caching;
 use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
@@ -153,7 +154,7 @@ impl Blocks {
                 window.record_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
-                    let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
+                    let plain = Fetch::start(self, piece.clone(), claim, Caching::Bypass).wait(None).await?;
                     let EncodedBlock { entry, envelope } =
                         self.encode_block(to, encrypt, position, plain).await?;
                     self.put_block(to.referrer, entry.hash, envelope).await?;

@@ -15,6 +15,7 @@ use super::encryption::VerifiedKey;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone, detail_of};
 use super::{Objects, checksums};
+use crate::blocks::cached::Caching;
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{Digester, Digests};
 use crate::blocks::download;
@@ -206,7 +207,15 @@ impl Objects {
         range: Range<u64>,
     ) -> DomainResult<BoxStream<'static, DomainResult<Bytes>>> {
         let (version, customer_key) = (source.version.blocks_id(), source.customer_key.clone());
-        Ok(download::read(self.blocks.clone(), version, &source.detail()?.data, range, customer_key, None))
+        Ok(download::read(
+            self.blocks.clone(),
+            version,
+            &source.detail()?.data,
+            range,
+            customer_key,
+            None,
+            Caching::Use,
+        ))
     }
 
     /// Reads a range of the source to compute its digests.

@@ -1,12 +1,15 @@
 //! GetObject and HeadObject.
 //!
 //! Both take one round trip. A GET starts to fetch the first block as soon as the first replica has returned the row,
-//! while it waits for the quorum, so the first byte arrives after one round trip for an object of any size.
+//! while it waits for the quorum, so the first byte arrives after one round trip for an object of any size. It fetches nothing if that reply
+//! shows that the client will get no body.
 
 use super::Objects;
+use super::encryption::VerifiedKey;
 use super::row::{check_key, read_object};
 use super::types::{ObjectHead, PartView};
-use crate::blocks::read::{self, Fetch};
+use crate::blocks::cached::Caching;
+use crate::blocks::read::{self, Fetch, Piece};
 use crate::blocks::{Blocks, download};
 use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
@@ -16,7 +19,8 @@ use crate::rows::read::{Consistency, merge, merge_with};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hayloft_common::boxed;
-use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
+use hayloft_common::crypt::CustomerKey;
+use hayloft_common::schema::{ObjectMetadata, ObjectRow, ObjectState, ObjectVersion};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -24,8 +28,23 @@ use std::sync::Arc;
 type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, DomainResult<Bytes>> + Send>;
 
 enum Source {
-    Stored { blocks: Arc<Blocks>, prefetched: Option<Fetch> },
+    Stored { blocks: Arc<Blocks>, prefetched: Option<Fetch>, caching: Caching },
     External(ExternalReader),
+}
+
+/// A client's read, which uses the cache. Jobs that check or repair data read without one.
+#[derive(Clone, Copy)]
+pub struct ClientRead<'a> {
+    pub customer_key: Option<&'a CustomerKey>,
+    /// Whether the client would get the body of this version, given its rights and conditions. The version may be stale, so this decides
+    /// only whether to prefetch.
+    pub gets_body: &'a (dyn Fn(&ObjectVersion, &ObjectMetadata) -> bool + Sync),
+}
+
+impl ClientRead<'_> {
+    fn needs(&self, version: &ObjectVersion, metadata: &ObjectMetadata) -> bool {
+        (self.gets_body)(version, metadata) && VerifiedKey::of(metadata, self.customer_key).is_ok()
+    }
 }
 
 /// An object opened for reading: its metadata, and access to any range of its bytes.
@@ -36,7 +55,16 @@ pub struct OpenObject {
 
 impl OpenObject {
     pub(super) fn of(head: ObjectHead, blocks: Arc<Blocks>) -> Self {
-        Self { head, source: Source::Stored { blocks, prefetched: None } }
+        Self { head, source: Source::Stored { blocks, prefetched: None, caching: Caching::Bypass } }
+    }
+
+    /// Reads distant blocks through the cache, as a [`ClientRead`] does.
+    #[must_use]
+    pub fn cached(mut self) -> Self {
+        if let Source::Stored { caching, .. } = &mut self.source {
+            *caching = Caching::Use;
+        }
+        self
     }
 
     pub(crate) fn external(head: ObjectHead, reader: ExternalReader) -> Self {
@@ -50,9 +78,20 @@ impl OpenObject {
         let range = range.start..range.end.min(self.head.version.size);
         match (self.source, &self.head.version.detail) {
             (Source::External(reader), _) => reader(range),
-            (Source::Stored { blocks, prefetched }, Some(detail)) => {
+            (Source::Stored { blocks, prefetched, caching }, Some(detail)) => {
+                if caching == Caching::Use {
+                    blocks.read_ahead(&self.head.version, &range);
+                }
                 let version = self.head.version.blocks_id();
-                download::read(blocks, version, &detail.data, range, self.head.customer_key, prefetched)
+                download::read(
+                    blocks,
+                    version,
+                    &detail.data,
+                    range,
+                    self.head.customer_key,
+                    prefetched,
+                    caching,
+                )
             }
             (Source::Stored { .. }, None) => Box::pin(futures::stream::empty()),
         }
@@ -73,6 +112,17 @@ fn part_view(version: &ObjectVersion, number: u16) -> DomainResult<PartView> {
         offset += part.size;
     }
     Err(DomainError::NoSuchPart { number })
+}
+
+/// The first piece of `requested`, which is relative to the part if there is one.
+fn first_piece(version: &ObjectVersion, part: Option<u16>, requested: Range<u64>) -> Option<Piece> {
+    let bounds = match part {
+        Some(number) => part_view(version, number).map(|part| part.offset..part.offset + part.size).ok()?,
+        None => 0..version.size,
+    };
+    let range = bounds.start.checked_add(requested.start)?
+        ..bounds.start.saturating_add(requested.end).min(bounds.end);
+    read::first_piece(&version.detail.as_ref()?.data, range)
 }
 
 impl Objects {
@@ -107,13 +157,34 @@ impl Objects {
         part: Option<u16>,
         requested: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
+        self.open_for(None, bucket, key, part, requested).await
+    }
+
+    /// As [`Objects::open_at`], on behalf of `client` if there is one.
+    #[boxed]
+    pub async fn open_for(
+        &self,
+        client: Option<ClientRead<'async_recursion>>,
+        bucket: &Bucket,
+        key: &str,
+        part: Option<u16>,
+        requested: Option<Range<u64>>,
+    ) -> DomainResult<OpenObject> {
         check_key(key)?;
+        let caching = if client.is_some() { Caching::Use } else { Caching::Bypass };
         let read_at = DualInstant::now(&self.rows.env);
         let mut pending = self.rows.store.read_row_early(read_object(bucket, key));
         let first = pending.first().await?;
         let first_row: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
         let prefetched =
-            requested.clone().and_then(|requested| self.prefetch(first_row.as_ref()?, part, requested));
+            requested.zip(first_row.as_ref().and_then(ObjectRow::live)).and_then(|(requested, version)| {
+                let (piece, detail) = (first_piece(version, part, requested)?, version.detail.as_ref()?);
+                if client.is_some_and(|client| !client.needs(version, &detail.metadata)) {
+                    return None;
+                }
+                let claim = self.blocks.memory.downloads.try_claim(piece.memory())?;
+                Some(Fetch::start(&self.blocks, piece, claim, caching))
+            });
         let replies = pending.quorum().await?;
         let consistency = Consistency::of(&bucket.row);
         let row = if self.rows.is_too_old_for_write_back(consistency, read_at) {
@@ -135,22 +206,7 @@ impl Objects {
         let head = self.head_of(row, key, part)?;
         // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the
         // expected one.
-        Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
-    }
-
-    fn prefetch(&self, row: &ObjectRow, part: Option<u16>, requested: Range<u64>) -> Option<Fetch> {
-        let version = row.live()?;
-        let bounds = match part {
-            Some(number) => {
-                part_view(version, number).map(|part| part.offset..part.offset + part.size).ok()?
-            }
-            None => 0..version.size,
-        };
-        let range = bounds.start.checked_add(requested.start)?
-            ..bounds.start.saturating_add(requested.end).min(bounds.end);
-        let piece = read::first_piece(&version.detail.as_ref()?.data, range)?;
-        let claim = self.blocks.memory.downloads.try_claim(piece.memory())?;
-        Some(Fetch::start(&self.blocks, piece, claim))
+        Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched, caching } })
     }
 
     /// Reads an object's metadata without fetching any blocks.

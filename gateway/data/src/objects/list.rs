@@ -26,6 +26,7 @@ use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
 use crate::feed::Shard;
 use crate::limits::{FAN_OUT, LIST_MAX_ROUNDS, LIST_MIN_READ};
+use crate::rows::folders::Folders;
 use crate::rows::omitted::{MergedRange, ReadSize};
 use crate::rows::read::{Confirmation, Consistency, MergedRow};
 use crate::rows::{Rows, all, decode};
@@ -79,6 +80,10 @@ impl Query {
 
     pub(super) fn prefix(&self) -> &str {
         &self.prefix
+    }
+
+    pub(super) fn folders(&self) -> Option<Folders<'_>> {
+        self.delimiter.as_deref().map(|delimiter| Folders::new(&self.prefix, delimiter))
     }
 
     /// The request for one page of a shard, without the tombstones under common prefixes.

@@ -140,7 +140,8 @@ impl Objects {
         let (mut last, mut reads) = (String::new(), ShardReads::new(shards.len(), PAGE));
         loop {
             if !shards.iter().all(Shard::has_group) {
-                self.fill_versions(bucket, to.as_deref(), &mut shards, reads.next_round(PAGE)).await?;
+                self.fill_versions(bucket, &query, to.as_deref(), &mut shards, reads.next_round(PAGE))
+                    .await?;
             }
             let first = shards.iter_mut().filter(|shard| !shard.rows.is_empty());
             let Some(first) = first.min_by(|a, b| a.rows[0].key.cmp(&b.rows[0].key)) else { return Ok(out) };
@@ -180,6 +181,7 @@ impl Objects {
     async fn fill_versions(
         &self,
         bucket: &Bucket,
+        query: &Query,
         to: Option<&[u8]>,
         shards: &mut [Shard],
         round: Round,
@@ -201,10 +203,10 @@ impl Objects {
                     .read_version_page(
                         consistency,
                         &shard.partition_key,
-                        &shard.from,
-                        to,
+                        (&shard.from, to),
                         size,
                         import_ceiling,
+                        query.folders(),
                     )
                     .await?;
                 shard.reads.record(&shard.from, &page, 0)?;

@@ -9,7 +9,7 @@ use super::remote::{Content, Download};
 use super::{Origin, Overlay};
 use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
-use crate::objects::get::OpenObject;
+use crate::objects::get::{ClientRead, OpenObject};
 use crate::objects::types::{ObjectHead, VersionName};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::boxed;
@@ -32,7 +32,20 @@ impl Overlay {
         part: Option<u16>,
         requested: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
-        match self.objects.open_at(bucket, key, part, requested.clone()).await {
+        self.open_for(None, bucket, key, part, requested).await
+    }
+
+    /// As [`Overlay::open`], on behalf of `client` if there is one.
+    #[boxed]
+    pub async fn open_for(
+        &self,
+        client: Option<ClientRead<'async_recursion>>,
+        bucket: &Bucket,
+        key: &str,
+        part: Option<u16>,
+        requested: Option<Range<u64>>,
+    ) -> DomainResult<OpenObject> {
+        match self.objects.open_for(client, bucket, key, part, requested.clone()).await {
             Err(error @ DomainError::NoSuchKey { .. }) => {
                 Box::pin(self.open_in_origin(bucket, key, part, requested)).await?.ok_or(error)
             }

@@ -1,5 +1,6 @@
 //! Reads of object rows that a read quorum could not prove to be decided (`common/docs/conditional-writes.md`, "Reads").
 
+use super::folders::Folders;
 use super::omitted::{MergedRange, ReadSize};
 use super::read::{Confirmation, Consistency, MergedRow, merge};
 use super::{Rows, all, decode};
@@ -95,13 +96,14 @@ impl Rows {
         &self,
         consistency: Consistency,
         partition_key: &[u8],
-        from: &[u8],
-        to: Option<&[u8]>,
+        (from, to): (&[u8], Option<&[u8]>),
         size: ReadSize,
         import_ceiling: u64,
+        mut folders: Option<Folders<'_>>,
     ) -> DomainResult<MergedRange<ObjectRow>> {
-        let (mut page, replies, _) =
-            self.fetch_page::<ObjectRow>(consistency, partition_key, from, to, size).await?;
+        let (mut page, replies, _) = self
+            .fetch_page::<ObjectRow>(consistency, partition_key, from, to, size, folders.as_mut())
+            .await?;
         let is_doubtful = |merged: &&MergedRow<ObjectRow>| {
             if merged.row.is_current() {
                 self.confirmation(consistency, merged, &replies) == Confirmation::Decision
@@ -123,6 +125,9 @@ impl Rows {
             .map(|key| self.decided_versions(consistency, partition_key, key, from, end, import_ceiling));
         let rows = all(reads.collect()).await?;
         page.rows.extend(rows.into_iter().flatten().map(|row| (row.sort_key(), MergedRow::new(row, &[]))));
+        if let Some(folders) = folders {
+            folders.end_in_first_uncertain(from, &mut page);
+        }
         Ok(page)
     }
 

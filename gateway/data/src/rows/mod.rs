@@ -9,6 +9,7 @@ pub(crate) mod compare_and_set;
 pub(crate) mod conditional;
 mod decide;
 pub mod dual_instant;
+pub(crate) mod folders;
 pub(crate) mod omitted;
 pub mod precondition;
 mod range;

@@ -1,13 +1,14 @@
 //! Quorum reads of a range of rows, at the consistency levels of [`super::read`].
 
 use super::dual_instant::DualInstant;
+use super::folders::Folders;
 use super::omitted::{MergedRange, ReadSize};
 use super::read::{Confirmation, Consistency, MergedRow};
 use super::{Rows, decode};
 use crate::error::DomainResult;
 use crate::store::{Replies, row_bytes};
 use hayloft_common::schema::{Row, TableId, placement_hash_of, sort_key};
-use hayloft_proto::message::table::{ReadRange, ReadRangeReply};
+use hayloft_proto::message::table::{ReadFoldersReply, ReadRange, ReadRangeReply};
 use std::collections::BTreeMap;
 
 impl Rows {
@@ -43,7 +44,7 @@ impl Rows {
         size: ReadSize,
     ) -> DomainResult<MergedRange<R>> {
         let (mut page, replies, read_at) =
-            self.fetch_page::<R>(consistency, partition_key, from, to, size).await?;
+            self.fetch_page::<R>(consistency, partition_key, from, to, size, None).await?;
         if R::TABLE == TableId::Object {
             self.confirm(consistency, partition_key, &mut page.rows, &replies).await?;
         } else {
@@ -65,6 +66,7 @@ impl Rows {
         from: &[u8],
         to: Option<&[u8]>,
         size: ReadSize,
+        mut folders: Option<&mut Folders<'_>>,
     ) -> DomainResult<(MergedRange<R>, Replies<ReadRangeReply>, DualInstant)> {
         let request = || ReadRange {
             table: R::TABLE,
@@ -75,12 +77,15 @@ impl Rows {
             omit: size.omit,
         };
         let mut read_at = DualInstant::now(&self.env);
-        let mut replies = self.store.read_range(request()).await?;
+        let mut replies = self.read_replies(request(), folders.as_deref_mut()).await?;
         if self.is_too_old_for_write_back(consistency, read_at) {
             read_at = DualInstant::now(&self.env);
-            replies = self.store.read_range(request()).await?;
+            replies = self.read_replies(request(), folders.as_deref_mut()).await?;
         }
         let mut page = merge::<R>(&replies)?;
+        if let Some(folders) = folders {
+            folders.drop_incomplete(&mut page);
+        }
         if size.omit > 0 && replies.all.iter().any(|reply| !reply.omitted.is_empty()) {
             page.truncate_at_disagreement(consistency, from, &replies, |reply| &reply.omitted);
             // If the page ends within an object's rows, start the next page at that object's first row, which a node may have omitted.
@@ -93,6 +98,17 @@ impl Rows {
             }
         }
         Ok((page, replies, read_at))
+    }
+
+    async fn read_replies(
+        &self,
+        range: ReadRange,
+        folders: Option<&mut Folders<'_>>,
+    ) -> DomainResult<Replies<ReadRangeReply>> {
+        let Some(folders) = folders else { return Ok(self.store.read_range(range).await?) };
+        let replies = self.store.read_folders(folders.request(range)).await?;
+        folders.record_skips(&replies.all)?;
+        Ok(replies.map(ReadFoldersReply::into_range))
     }
 }
 

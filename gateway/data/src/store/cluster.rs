@@ -13,6 +13,7 @@ use super::{
 use crate::limits::DomainConfig;
 use async_trait::async_trait;
 use bytes::Bytes;
+use hayloft_common::cache::ReadCache;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Lineage, RowStamp, Wanted};
 use hayloft_common::crypt::{BlockKey, PLAINTEXT};
@@ -28,8 +29,8 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::block::{GetSlice, PutBlock, PutWhole, ReportBlock};
 use hayloft_proto::message::table::{
-    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
-    RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
+    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadFolders, ReadFoldersReply, ReadRange,
+    ReadRangeReply, ReadRow, ReadRowReply, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
 use hayloft_proto::quorum::cas::{self, CasCause, CasError, Operation, StepOutcome};
 use hayloft_proto::quorum::k2v::K2v;
@@ -70,6 +71,7 @@ impl ClusterStore {
         let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
         let local_reader = LocalBlockReader::default();
+        cluster.pool().cache().reset(config.cache);
         Self {
             cluster,
             relay,
@@ -95,11 +97,6 @@ impl ClusterStore {
         let found = fetch::block(&self.cluster, block, max, None, open).await.map_err(to_store_error)?;
         self.report(block, found.bad);
         Ok(found.value)
-    }
-
-    /// Whether successful decryption is not enough to verify a block.
-    fn needs_hash(&self) -> bool {
-        self.cluster.pool().trust().roster().is_some_and(|roster| self.key_exposure.is_possible(&roster))
     }
 
     /// Tells nodes that their copy of a block is missing or bad.
@@ -150,6 +147,10 @@ fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
         RowOutcome::Written | RowOutcome::TooLarge => None,
     };
     reply.outcomes.iter().filter_map(stamp).max()
+}
+
+fn is_unsupported(error: &RpcError) -> bool {
+    matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. })
 }
 
 /// A node too old to know a table has no rows in it.
@@ -377,6 +378,21 @@ impl Store for ClusterStore {
         read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
 
+    async fn read_folders(&self, request: ReadFolders) -> Result<Replies<ReadFoldersReply>, StoreError> {
+        let (placement, range) = (placement_hash_of(&request.range.partition_key), request.range.clone());
+        // A node whose release is not known yet may still refuse the message.
+        if self.require(Capability::FolderSkipping).is_ok() {
+            let layout_at_read = LayoutAtRead::new(&self.cluster, placement);
+            match quorum::read(&self.cluster, placement, request).await {
+                Ok(replies) => return Ok(layout_at_read.replies(replies).map(|(_, reply)| reply)),
+                Err(QuorumError::NoQuorum { errors, .. })
+                    if errors.iter().any(|(_, e)| is_unsupported(e)) => {}
+                Err(error) => return Err(to_store_error(error)),
+            }
+        }
+        Ok(self.read_range(range).await?.map(|page| ReadFoldersReply::new(page, Vec::new())))
+    }
+
     async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
         read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
@@ -446,7 +462,7 @@ impl Store for ClusterStore {
             })),
             Err(error) if error.maybe_executed() => Err(StoreError::Unavailable(error.to_string())),
             Err(error) => {
-                if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
+                if is_unsupported(&error) {
                     let retry_at = self.cluster.env().now() + UNSUPPORTED_RETRY;
                     self.single_block_retry_at.store(retry_at.as_secs(), Ordering::Relaxed);
                 }
@@ -457,6 +473,14 @@ impl Store for ClusterStore {
 
     fn round_trip(&self, block: &Hash, direction: Direction) -> Option<Duration> {
         distance::round_trip(&self.cluster, block, direction)
+    }
+
+    fn cache(&self) -> Option<ReadCache> {
+        Some(self.cluster.pool().cache().clone())
+    }
+
+    fn needs_hash(&self) -> bool {
+        self.cluster.pool().trust().roster().is_some_and(|roster| self.key_exposure.is_possible(&roster))
     }
 
     fn flow(&self) -> Arc<Flow> {

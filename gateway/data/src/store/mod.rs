@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 pub use error::StoreError;
 use feed::{FeedStore, Receipt};
+use hayloft_common::cache::ReadCache;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, Evidence, IdempotencyToken, Lineage, RowStamp, Wanted};
 use hayloft_common::codec;
@@ -34,8 +35,8 @@ use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
-    IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
-    WriteMode, WriteRows,
+    IndexCounters, ListKeys, ListKeysReply, ReadFolders, ReadFoldersReply, ReadRange, ReadRangeReply,
+    ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows,
 };
 use hayloft_proto::quorum::cas::StepOutcome;
 pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, SingleBlockWrite};
@@ -143,6 +144,11 @@ impl<T> Replies<T> {
     pub fn new(all: Vec<T>, from_write_quorum: bool) -> Self {
         Self { all, from_write_quorum, evidence: Vec::new() }
     }
+
+    pub(crate) fn map<U>(self, convert: impl FnMut(T) -> U) -> Replies<U> {
+        let Self { all, from_write_quorum, evidence } = self;
+        Replies { all: all.into_iter().map(convert).collect(), from_write_quorum, evidence }
+    }
 }
 
 impl From<Replies<ReadRowReply>> for Replies<StoredRow> {
@@ -246,6 +252,11 @@ pub trait Store: Send + Sync + 'static {
 
     async fn read_range(&self, read: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError>;
 
+    /// As [`Store::read_range`]. The replicas may skip rows.
+    async fn read_folders(&self, read: ReadFolders) -> Result<Replies<ReadFoldersReply>, StoreError> {
+        Ok(self.read_range(read.range).await?.map(|page| ReadFoldersReply::new(page, Vec::new())))
+    }
+
     async fn list_keys(&self, list: ListKeys) -> Result<Replies<ListKeysReply>, StoreError>;
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError>;
@@ -290,6 +301,16 @@ pub trait Store: Send + Sync + 'static {
     /// The round trip to the nodes that reading or writing `block` waits for. `None` for a test store.
     fn round_trip(&self, _block: &Hash, _direction: Direction) -> Option<Duration> {
         None
+    }
+
+    /// The cache that this store uses for rows, so that blocks can share it.
+    fn cache(&self) -> Option<ReadCache> {
+        None
+    }
+
+    /// Whether a block or a slice that decrypts must also match the block's hash.
+    fn needs_hash(&self) -> bool {
+        true
     }
 
     /// The flow control of the link to the storage nodes.

@@ -30,8 +30,8 @@ use hayloft_gateway_data::store::{
     Conditional, EarlyRow, Put, RefPurpose, RefusedWrite, Replies, Store, StoreError, StoredRow, WriteOutcome,
 };
 use hayloft_proto::message::table::{
-    IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
-    RowBytes, RowOutcome, WriteMode,
+    IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadFolders, ReadFoldersReply,
+    ReadRange, ReadRangeReply, ReadRow, RowBytes, RowOutcome, WriteMode,
 };
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use hayloft_storage::tables::Applied;
@@ -452,7 +452,15 @@ impl Store for Replicas {
     }
 
     async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        self.state.lock().read("read_range", |replica, page| replica.read_range(&request, page))
+        self.state
+            .lock()
+            .read("read_range", |replica, page| replica.read_range(&request, None, page).into_range())
+    }
+
+    async fn read_folders(&self, request: ReadFolders) -> Result<Replies<ReadFoldersReply>, StoreError> {
+        let ReadFolders { range, prefix, delimiter } = request;
+        let folders = hayloft_storage::tables::read::Folders { prefix, delimiter };
+        self.state.lock().read("read_range", |replica, page| replica.read_range(&range, Some(&folders), page))
     }
 
     async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {

@@ -11,12 +11,13 @@ use hayloft_gateway_data::store::{StoreError, row_bytes};
 use hayloft_proto::message::cas::{AcceptRow, MarkDecided, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::feed::{CountEvents, EventCount, EventPage, ReadEvents, Shard, Watched};
 use hayloft_proto::message::table::{
-    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
+    IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadFoldersReply, ReadRange, ReadRow, ReadRowReply,
     RowBytes, WriteMode,
 };
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Direction, Engine as _, KeyRange, Space, Step, View as _};
 use hayloft_storage::tables::queue::{self, Kind, Work};
+use hayloft_storage::tables::read::Folders;
 use hayloft_storage::tables::stored::Stored;
 use hayloft_storage::tables::{Applied, Overlay, Tables, TablesError, key};
 use std::collections::{BTreeMap, VecDeque};
@@ -146,9 +147,16 @@ impl Replica {
         }
     }
 
-    pub(super) fn read_range(&self, request: &ReadRange, page: usize) -> ReadRangeReply {
+    pub(super) fn read_range(
+        &self,
+        request: &ReadRange,
+        folders: Option<&Folders>,
+        page: usize,
+    ) -> ReadFoldersReply {
         let (limit, omit) = (request.limit.min(page as u32), self.omits(request.omit, page));
-        self.tables.read_range(&self.engine, &ReadRange { limit, omit, ..request.clone() }).unwrap()
+        self.tables
+            .read_folders(&self.engine, &ReadRange { limit, omit, ..request.clone() }, folders)
+            .unwrap()
     }
 
     pub(super) fn list_keys(&self, request: &ListKeys, page: usize) -> ListKeysReply {

@@ -1,10 +1,13 @@
 //! Lists and reads every object version through the first gateway, so that the data before and after an accident can be compared.
 
+use crate::api::customer_key_of;
 use crate::clients::{Failure, SimContext};
 use crate::forge::ForgedRow;
 use futures::{StreamExt as _, TryStreamExt as _};
+use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::Encryption;
 use hayloft_common::schema::TableId;
 use hayloft_gateway::data::{Bucket, DomainError, Gateway, ListVersions, Listed, VersionEntry, VersionStart};
 use std::collections::BTreeMap;
@@ -48,10 +51,14 @@ async fn hash(
     entry: VersionEntry,
 ) -> Result<blake3::Hash, DomainError> {
     let mut hasher = blake3::Hasher::new();
-    let mut body = match gateway.objects.open_version(&bucket, &entry.key, entry.name, None).await {
+    let mut object = match gateway.objects.open_version(&bucket, &entry.key, entry.name, None).await {
         Err(DomainError::DeleteMarker { .. }) => return Ok(hasher.finalize()),
-        opened => opened?.read(0..u64::MAX),
+        opened => opened?,
     };
+    if matches!(object.head.metadata().encryption(), Some(Encryption::Customer(_))) {
+        object.head.unlock(customer_key_of(&entry.key).map(CustomerKey::new).as_ref())?;
+    }
+    let mut body = object.read(0..u64::MAX);
     while let Some(bytes) = body.try_next().await? {
         hasher.update(&bytes);
     }

@@ -20,6 +20,7 @@ use super::faults::mix::{Kind, Mix};
 use super::net::HostId;
 use super::options::{Bug, Dishonesty, Options, Redundancy, Workload};
 use hayloft_common::config::BlockRelay;
+use hayloft_common::frames::MAX_UNFRAMED;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
 use hayloft_common::times::{MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
 use hayloft_gateway::limits::{DomainConfig, FAN_OUT};
@@ -219,6 +220,7 @@ impl Knobs {
         let mut knobs = Self::draw_with_secret(options);
         if options.has_shares() {
             knobs.draw_shares(options);
+            knobs.draw_cache(options);
             return knobs;
         }
         if options.is_large() {
@@ -232,6 +234,7 @@ impl Knobs {
         knobs.draw_feed(options);
         knobs.draw_thin_links(options);
         knobs.draw_disk_faults(options);
+        knobs.draw_cache(options);
         knobs.set_redundancy(options.redundancy);
         knobs.set_copies(options.copies());
         // A long run spreads its faults and layout changes out, because tombstones are collected only between them.
@@ -243,6 +246,17 @@ impl Knobs {
             knobs.draw_points(options.seed);
         }
         knobs
+    }
+
+    /// Draws the gateways' cache, from none to one that keeps everything. Some blocks become large enough to be compressed in frames.
+    fn draw_cache(&mut self, options: &Options) {
+        let (random, domain) = (&mut rng(options.seed, "cache"), &mut self.domain);
+        domain.cache.bytes = pick(random, &[0, 3 * domain.block_size, 40 * domain.block_size, 64 << 20]);
+        domain.cache.max_age = Duration::from_secs(pick(random, &[2, 20, 3600]));
+        if domain.block_size == MAX_UNFRAMED && domain.compression.is_some() && random.random_bool(0.5) {
+            domain.block_size += MAX_UNFRAMED / 4;
+            domain.block_ram_buffer_max += domain.block_ram_buffer_max / 4;
+        }
     }
 
     /// `--shares` runs keep track of each disk's contents, and destroy data only on their own terms.

@@ -15,7 +15,7 @@ use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::{Holdings, Partition, PartitionState, Share};
 use hayloft_common::schema::{
-    BlockEntry, BucketRow, ManifestRow, ObjectData, ObjectRow, ObjectVersion, Row as _, TableId,
+    BlockEntry, BucketRow, Encryption, ManifestRow, ObjectData, ObjectRow, ObjectVersion, Row as _, TableId,
     index_partition_key,
 };
 use hayloft_common::sealing::{Sealable, generation_of};
@@ -240,6 +240,10 @@ impl<'a> Extraction<'a> {
     fn read(&self, object: &Object) -> anyhow::Result<bool> {
         let version = &object.version;
         let detail = version.detail.as_ref().context("it has no detail")?;
+        if matches!(detail.metadata.encryption(), Some(Encryption::Customer(_))) {
+            ensure!(self.archive.read(object).is_err(), "it was extracted without its customer key");
+            return Ok(true);
+        }
         let bytes = match self.archive.read(object) {
             Ok(bytes) => bytes,
             Err(problem) if self.was_fully_stored(version, &detail.data)? => {

@@ -273,7 +273,7 @@ impl Cluster {
         body: Body,
         deadline: Duration,
     ) -> Result<(M::Reply, Body), RpcError> {
-        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline, None).await
+        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline).await
     }
 
     /// The head of a request, with its rows sealed. It can be sent to several nodes.
@@ -296,8 +296,22 @@ impl Cluster {
         head: Bytes,
         body: Body,
         deadline: Duration,
-        opened: Option<&OpenedReply>,
     ) -> Result<(M::Reply, Body), RpcError> {
+        let decode = |(head, body): (Bytes, Body)| async move {
+            Ok((self.decode(node, request, &head, None).await?, body))
+        };
+        self.call_with::<M, _, _>(node, head, body, deadline, decode).await
+    }
+
+    /// As [`Cluster::call_encoded`], but `decode` turns the reply's head and body into the result.
+    pub(crate) async fn call_with<M: Message, T, F: Future<Output = Result<T, RpcError>>>(
+        &self,
+        node: NodeId,
+        head: Bytes,
+        body: Body,
+        deadline: Duration,
+        decode: impl FnOnce((Bytes, Body)) -> F,
+    ) -> Result<T, RpcError> {
         if M::CHECKS_EPOCH && self.pool.trust().is_bridge(node) {
             return Err(RpcError::remote(RemoteCode::Forbidden, "a bridge stores no data"));
         }
@@ -316,7 +330,7 @@ impl Cluster {
             call.await
         };
         let result = match response {
-            Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
+            Ok(reply) => decode(reply).await,
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
                 Err(error)
@@ -350,7 +364,7 @@ impl Cluster {
     }
 
     /// Decodes a reply and decrypts its rows. An unknown key generation triggers a roster sync, and the row is rejected only if still unknown.
-    async fn decode<M: Message>(
+    pub(crate) async fn decode<M: Message>(
         &self,
         node: NodeId,
         request: &M,

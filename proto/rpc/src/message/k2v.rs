@@ -259,8 +259,10 @@ fn open_item_range(
 }
 
 message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true, from: Gateways);
-message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: open_items);
-message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: open_item_range);
+message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: open_items, confirm: |_| true);
+// What a marker has seen differs from node to node.
+message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: open_item_range,
+    confirm: |read| read.marker.is_none());
 message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true, from: Gateways);
 message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true, from: Gateways);
 message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true, from: Gateways);

@@ -8,6 +8,7 @@ pub mod block;
 pub mod bridge;
 pub mod cas;
 pub mod completeness;
+pub mod confirmation;
 pub mod evidence;
 pub mod feed;
 pub mod flow;
@@ -72,6 +73,11 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn open(&self, _reply: &mut Self::Reply, _opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
         Ok(())
     }
+
+    /// Whether replicas with the same rows give the same first field of the reply, so that a [`confirmation`] can replace it.
+    fn is_confirmable(&self) -> bool {
+        false
+    }
 }
 
 /// The part of a request that precedes its streamed body.
@@ -111,10 +117,10 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
 }
 
 /// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check, senders)`. A message with rows also names its
-/// functions for `sealed` and `open`.
+/// functions for `sealed` and `open`, and for `is_confirmable`.
 macro_rules! message {
     ($type:ty => $reply:ty, $method:literal, $class:ident, epoch: $epoch:literal, from: $senders:ident
-        $(, seal: $seal:path)? $(, open: $open:path)?) => {
+        $(, seal: $seal:path)? $(, open: $open:path)? $(, confirm: $confirm:expr)?) => {
         impl $crate::message::Message for $type {
             const METHOD: u16 = $method;
             const NAME: &'static str = stringify!($type);
@@ -137,6 +143,11 @@ macro_rules! message {
                 opener: &mut hayloft_common::sealing::Opener<'_>,
             ) -> Result<(), hayloft_common::sealing::RejectedRow> {
                 $open(self, reply, opener)
+            })?
+
+            $(fn is_confirmable(&self) -> bool {
+                let is_confirmable: fn(&Self) -> bool = $confirm;
+                is_confirmable(self)
             })?
         }
     };

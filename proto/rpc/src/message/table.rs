@@ -149,6 +149,37 @@ pub struct ReadRangeReply {
     pub evidence: Vec<Evidence>,
 }
 
+/// As [`ReadRange`] of object rows, for a listing of versions by folder. A *folder* is a common prefix, as in [`ListKeys`]. Once the node has
+/// returned a version in a folder, it skips the rest of that folder. Nodes before 0.6 do not support this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadFolders {
+    pub range: ReadRange,
+    pub prefix: String,
+    pub delimiter: String,
+}
+
+/// The fields of a [`ReadRangeReply`], and where rows are missing from it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadFoldersReply {
+    pub rows: Vec<serde_bytes::ByteBuf>,
+    pub next: Option<serde_bytes::ByteBuf>,
+    pub omitted: Vec<OmittedRun>,
+    pub evidence: Vec<Evidence>,
+    /// The indexes of the rows after which the rest of their folder was skipped.
+    pub skips: Vec<u32>,
+}
+
+impl ReadFoldersReply {
+    pub fn new(ReadRangeReply { rows, next, omitted, evidence }: ReadRangeReply, skips: Vec<u32>) -> Self {
+        Self { rows, next, omitted, evidence, skips }
+    }
+
+    pub fn into_range(self) -> ReadRangeReply {
+        let Self { rows, next, omitted, evidence, .. } = self;
+        ReadRangeReply { rows, next, omitted, evidence }
+    }
+}
+
 /// Lists a page of keys, for tables whose sort key begins with an escaped object key (object, upload). The node groups keys that contain the
 /// delimiter into common prefixes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -305,14 +336,30 @@ fn open_range(
     reply: &mut ReadRangeReply,
     opener: &mut Opener<'_>,
 ) -> Result<(), RejectedRow> {
+    open_rows(read, &mut reply.rows, opener)
+}
+
+fn open_folders(
+    read: &ReadFolders,
+    reply: &mut ReadFoldersReply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    open_rows(&read.range, &mut reply.rows, opener)
+}
+
+fn open_rows(
+    read: &ReadRange,
+    rows: &mut Vec<serde_bytes::ByteBuf>,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
     let to = read.to.as_ref().map_or(End::Unbounded, |to| End::Before(to));
     let partition_key = Some(&read.partition_key[..]);
     let requested = Requested { table: read.table, partition_key, from: &read.from, to, with_detail: false };
     if read.partition_key == control_partition_key(read.table) {
-        reply.rows.retain_mut(|row| opener.open_or_skip(&requested, row));
+        rows.retain_mut(|row| opener.open_or_skip(&requested, row));
         return Ok(());
     }
-    reply.rows.iter_mut().try_for_each(|row| opener.open(&requested, row))
+    rows.iter_mut().try_for_each(|row| opener.open(&requested, row))
 }
 
 fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
@@ -339,9 +386,10 @@ fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>
 
 message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout, seal: seal_write);
 message!(CheckSpace => u64, 240, Small, epoch: true, from: Gateways, seal: seal_check);
-message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: open_read);
-message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range);
-message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list);
+message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: open_read, confirm: |_| true);
+message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range, confirm: |_| true);
+message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list, confirm: |_| true);
+message!(ReadFolders => ReadFoldersReply, 243, Small, epoch: true, from: Gateways, open: open_folders, confirm: |_| true);
 message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);
 message!(CountKeys => Vec<u64>, 242, Small, epoch: true, from: Gateways);
 message!(CountLocked => CountLockedReply, 121, Small, epoch: true, from: Gateways);

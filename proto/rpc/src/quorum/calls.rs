@@ -3,7 +3,6 @@
 use crate::cluster::Cluster;
 use crate::error::RpcError;
 use crate::message::Message;
-use crate::roster::row_keys::OpenedReply;
 use crate::transport::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -19,12 +18,11 @@ pub(super) fn unicast<M: Message>(
     epoch: u64,
     node: NodeId,
     message: &Arc<M>,
-    opened: Option<Arc<OpenedReply>>,
 ) -> impl Future<Output = Result<(M::Reply, Body), RpcError>> + Send + use<M> {
     let (cluster, message) = (cluster.clone(), message.clone());
     async move {
         let head = cluster.encode(epoch, &*message)?;
-        cluster.call_encoded(node, &*message, head, Body::empty(), CALL_DEADLINE, opened.as_deref()).await
+        cluster.call_encoded(node, &*message, head, Body::empty(), CALL_DEADLINE).await
     }
 }
 
@@ -42,7 +40,7 @@ pub(super) fn broadcast<M: Message>(
         Box::pin(async move {
             let body = if body.is_empty() { Body::empty() } else { Body::from(body) };
             let result = match head {
-                Ok(head) => cluster.call_encoded(node, &*message, head, body, CALL_DEADLINE, None).await,
+                Ok(head) => cluster.call_encoded(node, &*message, head, body, CALL_DEADLINE).await,
                 Err(error) => Err(error),
             };
             (node, result.map(|(reply, _)| reply))

@@ -1,7 +1,7 @@
 //! Estimates the network cost of a block transfer, for flow control and for choosing replicas. The cost depends on whether the block crosses this
 //! site's WAN link ("the link"), on the round-trip time, and on each node's queue.
 
-use crate::cluster::{Cluster, NEAR_RTT};
+use crate::cluster::Cluster;
 use crate::message::Class;
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::window::InFlight;
@@ -49,9 +49,7 @@ fn quorum_rtt(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Dura
     let distance = |node: &NodeId| {
         let stats =
             Some(pool.peer_stats(*node)).filter(|stats| stats.connected && *node != pool.local_id())?;
-        let round_trip = stats.min_rtt.unwrap_or_default();
-        let is_far = !stats.is_colocated && (round_trip >= NEAR_RTT || pool.flow().is_remote(*node));
-        Some(is_far.then_some(round_trip))
+        Some(pool.is_distant(*node).then(|| stats.min_rtt.unwrap_or_default()))
     };
     let mut round_trips: Vec<Option<Duration>> = nodes.iter().filter_map(distance).collect();
     round_trips.sort_unstable();

@@ -199,6 +199,12 @@ impl<R> Attempt<R> {
         self.calls.push(call);
     }
 
+    /// As [`Attempt::add`], but the call replaces one to `node` that has ended, so that the node counts once.
+    pub(super) fn resume(&mut self, node: NodeId, call: Call<R>) {
+        self.called.retain(|called| *called != (node, true));
+        self.add(node, call);
+    }
+
     /// Sends `message` to all `nodes`, with `body` unless that is empty.
     pub(super) fn call_all<M: Message<Reply = R>>(
         &mut self,

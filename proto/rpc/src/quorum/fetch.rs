@@ -213,7 +213,7 @@ async fn call_replicas<M: Message, T>(
                     take_best(cluster, &layout, &placement_hash, &mut untried, length.expected)
             {
                 let request = PendingCall { node, at: Instant::now(), head_received: Arc::default() };
-                let call = calls::unicast(cluster, layout.epoch, node, message, None);
+                let call = calls::unicast(cluster, layout.epoch, node, message);
                 attempt.add(node, with_body(cluster, &request, call, length));
                 pending_calls.push(request);
             }

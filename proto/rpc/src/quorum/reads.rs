@@ -1,16 +1,23 @@
 //! Quorum reads with hedging: as many nodes as a read quorum needs are called, nearest first, and one more whenever one fails or is
 //! slower than usual. No read waits for a timeout while enough other nodes reply.
+//!
+//! The nearest node sends its rows. The other nodes of the first calls may send a [`confirmation`] instead, if they are distant. It counts as
+//! a reply once a full reply has the same rows; otherwise its node is called again. Every call after the first ones asks for a full reply, so
+//! a read never depends on one node's rows.
 
-use super::calls;
 use super::driver::{Attempt, Driver, Wait};
 use super::error::QuorumError;
 use crate::cluster::Cluster;
 use crate::error::RpcError;
 use crate::message::Message;
+use crate::message::confirmation::{self, Confirmation};
 use crate::roster::row_keys::OpenedReply;
+use crate::transport::body::Body;
+use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
+use hayloft_common::times::CALL_DEADLINE;
 use std::sync::Arc;
 
 /// The replies of a read quorum.
@@ -64,12 +71,22 @@ struct Request<M: Message> {
 
 /// One attempt and its replies.
 struct Round<R> {
-    attempt: Attempt<R>,
+    attempt: Attempt<Answer<R>>,
     /// The nodes not yet called, nearest last.
     untried: Vec<NodeId>,
     tracker: Tracker,
     replies: Vec<(NodeId, R)>,
+    /// The full replies as they were sent.
+    heads: Vec<Bytes>,
+    /// The confirmations that wait for the first full reply.
+    confirmations: Vec<(NodeId, Confirmation)>,
     opened: Arc<OpenedReply>,
+}
+
+enum Answer<R> {
+    /// With its head, if the node has sent it in full.
+    Full(R, Option<Bytes>),
+    Confirmed(Confirmation),
 }
 
 impl<M: Message> EarlyRead<M> {
@@ -117,7 +134,7 @@ impl<M: Message> EarlyRead<M> {
 }
 
 impl<M: Message> Request<M> {
-    fn begin(&self, attempt: Attempt<M::Reply>) -> Result<Round<M::Reply>, QuorumError> {
+    fn begin(&self, attempt: Attempt<Answer<M::Reply>>) -> Result<Round<M::Reply>, QuorumError> {
         let layout = attempt.layout();
         let mut untried =
             layout.read_set(layout.partition_of(&self.placement_hash)).map_err(|_| QuorumError::NoLayout)?;
@@ -125,21 +142,55 @@ impl<M: Message> Request<M> {
             Tracker::new(std::slice::from_ref(&untried), |size| (self.replies_needed)(&self.cluster, size));
         self.cluster.order(&mut untried);
         untried.reverse();
-        let mut round = Round { attempt, untried, tracker, replies: Vec::new(), opened: Arc::default() };
-        for _ in 0..round.tracker.wanted() {
-            self.call_next_node(&mut round);
+        let (replies, heads, confirmations) = Default::default();
+        let mut round =
+            Round { attempt, untried, tracker, replies, heads, confirmations, opened: Arc::default() };
+        for number in 0..round.tracker.wanted() {
+            let Some(node) = round.untried.pop() else { break };
+            let may_confirm =
+                number > 0 && self.message.is_confirmable() && self.cluster.pool().is_distant(node);
+            self.call(&mut round, node, may_confirm);
         }
         Ok(round)
     }
 
-    fn call_next_node(&self, round: &mut Round<M::Reply>) {
-        let Some(node) = round.untried.pop() else { return };
+    fn call(&self, round: &mut Round<M::Reply>, node: NodeId, may_confirm: bool) {
+        let (cluster, message, opened) = (self.cluster.clone(), self.message.clone(), round.opened.clone());
         let (epoch, substitute) = (round.attempt.layout().epoch, self.substitute);
-        let call = calls::unicast(&self.cluster, epoch, node, &self.message, Some(round.opened.clone()));
         let call = async move {
-            (node, call.await.map(|(reply, _)| reply).or_else(|error| substitute(&error).ok_or(error)))
+            let (cluster, message, opened) = (&*cluster, &*message, &*opened);
+            let request = cluster.encode(epoch, message)?;
+            let request = if may_confirm { confirmation::permit(&request) } else { request };
+            let decode = |(head, _): (Bytes, Body)| async move {
+                Ok(match Confirmation::parse(&head).filter(|_| may_confirm) {
+                    Some(confirmation) => Answer::Confirmed(confirmation),
+                    None => {
+                        Answer::Full(cluster.decode(node, message, &head, Some(opened)).await?, Some(head))
+                    }
+                })
+            };
+            cluster.call_with::<M, _, _>(node, request, Body::empty(), CALL_DEADLINE, decode).await
         };
-        round.attempt.add(node, Box::pin(call));
+        let or_substitute =
+            move |error| substitute(&error).map(|reply| Answer::Full(reply, None)).ok_or(error);
+        round.attempt.resume(node, Box::pin(async move { (node, call.await.or_else(or_substitute)) }));
+    }
+
+    /// Completes each waiting confirmation with the rows of a full reply, or calls its node again.
+    fn resolve_confirmations(&self, round: &mut Round<M::Reply>) {
+        for (node, confirmation) in std::mem::take(&mut round.confirmations) {
+            let Some(head) = round.heads.iter().find_map(|head| confirmation.complete(head)) else {
+                self.call(round, node, false);
+                continue;
+            };
+            let (cluster, message, opened) =
+                (self.cluster.clone(), self.message.clone(), round.opened.clone());
+            let decode = async move {
+                let reply = cluster.decode(node, &*message, &head, Some(&opened)).await;
+                (node, reply.map(|reply| Answer::Full(reply, None)))
+            };
+            round.attempt.resume(node, Box::pin(decode));
+        }
     }
 
     /// Counts the next result, or sends a hedged request if the hedge delay passes first.
@@ -149,15 +200,31 @@ impl<M: Message> Request<M> {
         } else {
             Wait::For(round.attempt.hedge_delay(M::CLASS))
         };
-        match round.attempt.next(wait).await {
-            Some((node, Ok(reply))) => {
+        let needs_another = match round.attempt.next(wait).await {
+            Some((node, Ok(Answer::Full(reply, head)))) => {
                 round.tracker.ok(node);
                 round.replies.push((node, reply));
-                return;
+                round.heads.extend(head);
+                false
             }
-            Some((node, Err(_))) => _ = round.tracker.fail(node),
-            None => round.attempt.pending().for_each(|node| self.cluster.suspect(node)),
+            Some((node, Ok(Answer::Confirmed(confirmation)))) => {
+                round.confirmations.push((node, confirmation));
+                false
+            }
+            Some((node, Err(_))) => {
+                round.tracker.fail(node);
+                true
+            }
+            None => {
+                round.attempt.pending().for_each(|node| self.cluster.suspect(node));
+                true
+            }
+        };
+        if needs_another && let Some(node) = round.untried.pop() {
+            self.call(round, node, false);
         }
-        self.call_next_node(round);
+        if !round.replies.is_empty() {
+            self.resolve_confirmations(round);
+        }
     }
 }

@@ -85,7 +85,7 @@ async fn ask(cluster: &Arc<Cluster>, place: &Hash, request: Arc<CheckSpace>) -> 
 }
 
 fn call(cluster: &Arc<Cluster>, epoch: u64, node: NodeId, request: &Arc<CheckSpace>) -> calls::Call<()> {
-    let (call, cluster) = (calls::unicast(cluster, epoch, node, request, None), cluster.clone());
+    let (call, cluster) = (calls::unicast(cluster, epoch, node, request), cluster.clone());
     Box::pin(async move {
         let free = match call.await {
             Ok((free, _)) => Ok(free),

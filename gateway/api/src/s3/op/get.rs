@@ -5,7 +5,8 @@ use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
 use crate::s3::headers::{date_of, has, set_on_response, text_of};
 use crate::s3::{S3Response, checksum, storage_class};
 use futures::stream::{self, StreamExt as _};
-use hayloft_gateway_data::{Bucket, ObjectHead, OpenObject, PartView};
+use hayloft_common::schema::{ObjectMetadata, ObjectVersion};
+use hayloft_gateway_data::{Bucket, ClientRead, ObjectHead, OpenObject, PartView};
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::conditional::{Conditions, Verdict};
 use hayloft_gateway_http::date;
@@ -26,17 +27,20 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
 
 async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     let part = requested_part(cx)?;
-    let prefetch_range = match cx.request.header("range")?.and_then(range::parse) {
-        None => Some(0..u64::MAX),
-        Some(RangeSpec::From { first, last }) => {
-            Some(first..last.map_or(u64::MAX, |last| last.saturating_add(1)))
-        }
-        Some(RangeSpec::Suffix(_)) => None,
-    };
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
+    let permit = cx.permit()?;
+    let gets_body = |version: &ObjectVersion, metadata: &ObjectMetadata| {
+        permit.would_allow(metadata) && conditions_hold(&cx.request.headers, version)
+    };
+    let client = ClientRead { customer_key: cx.encryption.customer_key(), gets_body: &gets_body };
     let open = match cx.version() {
-        None => cx.gateway.overlay.open(bucket, key, part, prefetch_range).await,
-        Some(name) => Box::pin(objects.open_version(bucket, key, name, part)).await,
+        None => {
+            cx.gateway
+                .overlay
+                .open_for(Some(client), bucket, key, part, prefetch_range(&cx.request.headers))
+                .await
+        }
+        Some(name) => Box::pin(objects.open_version(bucket, key, name, part)).await.map(OpenObject::cached),
     };
     let mut open = match open {
         Ok(open) => open,
@@ -51,6 +55,17 @@ async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
     cx.report_version(response.headers_mut(), bucket, version).await?;
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
+}
+
+/// The range that a read asks for, if that is known without the object's size.
+pub(crate) fn prefetch_range(headers: &HeaderMap) -> Option<std::ops::Range<u64>> {
+    match text_of(headers, "range").ok()?.and_then(range::parse) {
+        None => Some(0..u64::MAX),
+        Some(RangeSpec::From { first, last }) => {
+            Some(first..last.map_or(u64::MAX, |last| last.saturating_add(1)))
+        }
+        Some(RangeSpec::Suffix(_)) => None,
+    }
 }
 
 /// The response to a read: the object, or the requested range.
@@ -123,6 +138,12 @@ pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditio
         if_modified_since: date_of(headers, &name("if-modified-since")),
         if_unmodified_since: date_of(headers, &name("if-unmodified-since")),
     })
+}
+
+/// Whether the preconditions of a read let it return the body of `version`.
+pub(crate) fn conditions_hold(headers: &HeaderMap, version: &ObjectVersion) -> bool {
+    let verdict = conditions(headers, "").map(|it| it.evaluate(&version.etag, version.modified_ms / 1000));
+    matches!(verdict, Ok(Verdict::Proceed))
 }
 
 /// The response without its body, and the byte range to send, if any.

@@ -29,6 +29,7 @@ use context::{
     set_new_version, write_checksum, write_owner, xml_response,
 };
 pub use get::read_response;
+pub(crate) use get::{conditions_hold, prefetch_range};
 
 use super::config::S3Config;
 use super::encryption::Requested;

@@ -240,7 +240,7 @@ impl DeferredRowSender {
         if !is_stored || !(self.is_fresh)() {
             return Err(RpcError::Timeout);
         }
-        calls::unicast(&self.cluster, epoch, node, &write, None).await
+        calls::unicast(&self.cluster, epoch, node, &write).await
     }
 
     /// Sends the rows before the block has a quorum. `None` if the node is not distant or the call fails, as it does on release 0.2.

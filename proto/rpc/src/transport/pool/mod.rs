@@ -14,10 +14,12 @@ mod punch;
 mod shared;
 pub(super) mod warm_up;
 
+use crate::cluster::NEAR_RTT;
 use crate::error::{Refusal, RpcError};
 use crate::limits::{Limits, Sparse};
 use crate::message::Class;
 use crate::message::bridge::{PortAddresses, Punch};
+use crate::message::confirmation;
 use crate::roster::trust::Trust;
 use crate::transport::body::Body;
 use crate::transport::bridge::Bridge;
@@ -30,13 +32,14 @@ use crate::transport::handler::{Handler, Incoming};
 use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::{Kind, Member, Role};
 use crate::transport::peer_stats::{PeerMeter, PeerStats};
-use crate::transport::reply_cache::{self, ReplyCache};
+use crate::transport::reply_cache;
 use crate::transport::secure::Secure;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use callbacks::CallbackListener;
 use futures::FutureExt as _;
 use hayloft_common::boxed;
+use hayloft_common::cache::{CacheLimits, ReadCache};
 use hayloft_common::env::{Env, Listener};
 use hayloft_common::id::NodeId;
 use hayloft_common::watch;
@@ -82,7 +85,7 @@ impl Pool {
             flow,
             callbacks: OnceLock::new(),
             punches: ConcurrencyLimit::new(punch::MAX_ATTEMPTS),
-            replies: ReplyCache::default(),
+            cache: ReadCache::new(env.clone(), CacheLimits::default()),
             env,
             secure,
             member,
@@ -216,6 +219,19 @@ impl Pool {
         PeerStats { connected: stats.connected || self.inner.is_undialled(peer), ..stats }
     }
 
+    /// Whether `node` is at another site, so that the bytes which it sends are scarce.
+    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
+        let stats = self.peer_stats(node);
+        node != self.local_id()
+            && !stats.is_colocated
+            && (stats.min_rtt.is_some_and(|rtt| rtt >= NEAR_RTT) || self.flow().is_remote(node))
+    }
+
+    /// The cache of what distant nodes have sent to this gateway.
+    pub fn cache(&self) -> &ReadCache {
+        &self.inner.cache
+    }
+
     /// A peer's statistics collector, or an empty collector if the peer is unknown.
     pub(crate) fn meter(&self, id: NodeId) -> Arc<PeerMeter> {
         self.peer(id).map(|peer| peer.meter.clone()).unwrap_or_default()
@@ -340,9 +356,14 @@ impl Pool {
         let bytes = body.len().unwrap_or(0) as usize;
         let send = |kind, measured| async move {
             let connection = self.connection(node, kind).await?;
-            let is_cached =
-                self.role() == Role::Gateway && reply_cache::applies(method, connection.protocol());
-            let lookup = is_cached.then(|| self.inner.replies.look_up(node, &mut request.head));
+            if connection.protocol() < confirmation::PROTOCOL {
+                confirmation::withdraw(&mut request.head);
+            }
+            let is_cached = self.role() == Role::Gateway
+                && reply_cache::applies(method, connection.protocol())
+                && !confirmation::is_permitted(&request.head)
+                && self.is_distant(node);
+            let lookup = is_cached.then(|| reply_cache::look_up(self.cache(), node, &mut request.head));
             let (head, body) = connection.call(request, body, measured).await?;
             Ok((if let Some(lookup) = lookup { lookup.resolve(head) } else { head }, body))
         };

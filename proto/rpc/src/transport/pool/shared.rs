@@ -7,9 +7,9 @@ use crate::transport::concurrency_limit::ConcurrencyLimit;
 use crate::transport::flow_control::Flow;
 use crate::transport::handler::Handler;
 use crate::transport::handshake::hello::{Member, Role};
-use crate::transport::reply_cache::ReplyCache;
 use crate::transport::secure::Secure;
 use arc_swap::ArcSwapOption;
+use hayloft_common::cache::ReadCache;
 use hayloft_common::env::{Accepted, Env};
 use hayloft_common::id::NodeId;
 use hayloft_common::watch;
@@ -35,7 +35,7 @@ pub(super) struct Inner {
     /// Passes reverse connections to this storage node's RPC server. The node dials a bridge to accept a caller that cannot reach it directly.
     pub(super) callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
     pub(super) punches: Arc<ConcurrencyLimit>,
-    pub(super) replies: ReplyCache,
+    pub(super) cache: ReadCache,
     /// The remaining warm-up budget, initially [`Limits::padding`].
     pub(super) padding: Arc<AtomicUsize>,
     /// Whether idle connections are closed.

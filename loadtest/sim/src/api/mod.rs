@@ -3,12 +3,15 @@
 //! It moves on to new keys and reads earlier ones again, so its deletions get old enough for their tombstones to be collected. In half of the runs
 //! the bucket has offline reads. A response that is marked as stale may be outdated, but must still have bytes that were written to its key.
 
+mod repeated_reads;
+
 use super::admin::handle;
 use super::archive::BucketClient;
 use super::clients::{Failure, SimContext};
 use super::content::{CONTENT_HEADER, ContentSpec};
 use super::world::RunningGateway;
 use bytes::Bytes;
+use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::api::auth::AuthConfig;
 use hayloft_gateway::api::k2v::K2vApi;
@@ -21,6 +24,8 @@ use hayloft_loadtest_core::history::{History, Outcome, State};
 use hayloft_proto::http::signer::{Coverage, Credentials};
 use http::{Method, Request, Response, StatusCode, header};
 use rand::RngExt as _;
+pub(super) use repeated_reads::customer_key_of;
+use repeated_reads::{get_request, with_customer_key};
 use std::time::Duration;
 
 const BUCKET: &str = "through-api";
@@ -33,6 +38,7 @@ const REQUESTS_PER_KEY: u32 = 5;
 
 pub(super) struct ApiClient {
     ctx: SimContext,
+    bucket: BucketId,
     credentials: Credentials,
     history: History,
     requests: u32,
@@ -71,6 +77,7 @@ impl ApiClient {
         });
         Ok(Self {
             ctx: ctx.clone(),
+            bucket,
             credentials: credentials.await?,
             history: History::new(),
             requests: 0,
@@ -79,15 +86,15 @@ impl ApiClient {
         })
     }
 
-    /// Returns `None` if the request was not answered in full, or failed for a reason that a client would retry.
-    async fn send(
+    /// Returns `None` if the request was not answered in full.
+    async fn exchange(
         &self,
-        gateway: usize,
+        (gateway, credentials): (usize, Credentials),
         service: &'static str,
         request: http::request::Builder,
         body: Bytes,
     ) -> Option<Response<Bytes>> {
-        let (world, credentials) = (&self.ctx.world, self.credentials.clone());
+        let world = &self.ctx.world;
         let request = request.header(header::HOST, HOST).header(header::CONTENT_LENGTH, body.len());
         let mut request =
             request.body(body.clone()).inspect_err(|error| world.fail_run(error.to_string())).ok()?;
@@ -109,6 +116,20 @@ impl ApiClient {
         let status = response.status();
         world.log.event("api", format!("{operation} {target}: {status}"));
         self.ctx.tally(&format!("{operation}: {}", if status.is_success() { "ok" } else { status.as_str() }));
+        Some(response)
+    }
+
+    /// Returns `None` if the request was not answered in full, or failed for a reason that a client would retry.
+    async fn send(
+        &self,
+        gateway: usize,
+        service: &'static str,
+        request: http::request::Builder,
+        body: Bytes,
+    ) -> Option<Response<Bytes>> {
+        let target = format!("{service} {:?} {:?}", request.method_ref(), request.uri_ref());
+        let response = self.exchange((gateway, self.credentials.clone()), service, request, body).await?;
+        let (world, status) = (&self.ctx.world, response.status());
         let text = String::from_utf8_lossy(response.body());
         if status.is_success() || text.contains("NoSuchKey") {
             return Some(response);
@@ -119,7 +140,7 @@ impl ApiClient {
             || text.contains("RequestTimeTooSkewed")
             || is_stale(&response))
         {
-            world.fail_run(format!("{operation} {target} is refused with {status}: {text}"));
+            world.fail_run(format!("{target} is refused with {status}: {text}"));
         }
         None
     }
@@ -131,6 +152,7 @@ impl ApiClient {
             match len.map(|len| ContentSpec::fresh(key, self.history.generation(), len)) {
                 Some(content) => {
                     let request = request.method(Method::PUT).header(CONTENT_HEADER, content.header());
+                    let request = with_customer_key(request, customer_key_of(key));
                     (content.state(), request, content.bytes(0..content.len))
                 }
                 None => (State::Absent, request.method(Method::DELETE), Bytes::new()),
@@ -142,7 +164,7 @@ impl ApiClient {
 
     /// Returns whether a quorum answered.
     async fn read(&self, gateway: usize, key: &str) -> bool {
-        let (request, start) = (Request::get(format!("/{BUCKET}/{key}")), self.ctx.world.log.now());
+        let (request, start) = (get_request(key), self.ctx.world.log.now());
         let Some(response) = self.send(gateway, "s3", request, Bytes::new()).await else { return false };
         let header = response.headers().get(CONTENT_HEADER).and_then(|value| value.to_str().ok());
         let content = header.and_then(|text| ContentSpec::from_header(text, response.body().len() as u64));
@@ -198,13 +220,23 @@ impl ApiClient {
                     .items
                     .extend(self.item(gateway, Method::PUT, self.requests).await.map(|_| self.requests)),
                 6 => self.replace_secret(gateway, random.random::<u64>().to_string()).await,
-                _ => drop(self.read(gateway, &format!("api{}", random.random_range(0..=newest))).await),
+                _ => {
+                    let key = format!("api{}", random.random_range(0..=newest));
+                    self.read_repeatedly(gateway, &key, random.random()).await;
+                }
             }
             tokio::time::sleep(pause).await;
         }
     }
 
     pub(super) async fn check_quiescent(&self) {
+        // The storage nodes must have the data, whatever the gateway remembers.
+        let limits = self.ctx.world.knobs.domain.cache;
+        let emptied = self.ctx.call(0, move |daemon| async move {
+            daemon.membership.cluster().pool().cache().reset(limits);
+            Ok(())
+        });
+        self.ctx.count("emptying the cache", &emptied.await);
         for key in self.history.snapshot().keys() {
             if !self.read(0, key).await {
                 self.ctx.world.fail_run(format!("S3 cannot read [{key}] on a quiescent cluster"));
