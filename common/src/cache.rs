@@ -40,7 +40,7 @@ impl Default for CacheLimits {
 /// What clients' reads of blocks from other sites have cost. A read of one block, or of a part of it, counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheTotals {
-    /// Reads that needed no fetch of their own.
+    /// Reads of bytes that had been read before, and were not fetched again.
     pub hits: u64,
     pub misses: u64,
     /// Bytes that were served again without being fetched again.

@@ -1,6 +1,7 @@
 //! Describes the metrics of each daemon for the manual, including those that have no series yet.
 
 use super::bandwidth::BandwidthMetrics;
+use super::cache::CacheMetrics;
 use super::metric::{
     ApiMetrics, BlockBufferMetrics, BlockMetrics, BlockState, ClusterMetrics, CommitMetrics, Description,
     DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, certificate_expiry,
@@ -34,6 +35,7 @@ impl Catalog {
 
         ApiMetrics::new(m, Self::PORT)?;
         BlockBufferMetrics::new(m)?;
+        CacheMetrics::new(m)?;
         ClusterMetrics::new(m)?;
         IgnoredMetrics::new(m)?;
         certificate_expiry(m)?;

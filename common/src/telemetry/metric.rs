@@ -117,7 +117,7 @@ impl Metrics {
         Ok(metric)
     }
 
-    fn int_counter(&self, name: &str, help: &str) -> Result<IntCounter, MetricError> {
+    pub(super) fn int_counter(&self, name: &str, help: &str) -> Result<IntCounter, MetricError> {
         self.add(IntCounter::new(name, help))
     }
 
@@ -281,7 +281,7 @@ impl BlockMetrics {
 
 /// A counter that mirrors a value maintained elsewhere. It is updated before each scrape.
 #[derive(Clone, Debug)]
-pub struct MirroredCounter(IntCounter);
+pub struct MirroredCounter(pub(super) IntCounter);
 
 impl MirroredCounter {
     pub fn set(&self, count: u64) {
@@ -341,47 +341,6 @@ impl BlockBufferMetrics {
             ram_buffer_free_kb: m
                 .int_gauge("block_ram_buffer_free_kb", "Free KiB of `block_ram_buffer_max`")?,
         })
-    }
-}
-
-/// A gateway's cache of blocks from other sites: `hayloft_cache_…`.
-#[derive(Clone)]
-pub struct CacheMetrics {
-    hits: MirroredCounter,
-    misses: MirroredCounter,
-    saved_bytes: MirroredCounter,
-    fetched_bytes: MirroredCounter,
-    used_bytes: IntGauge,
-    limit_bytes: IntGauge,
-}
-
-impl CacheMetrics {
-    pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let counter = |name, help| Ok::<_, MetricError>(MirroredCounter(m.int_counter(name, help)?));
-        Ok(Self {
-            hits: counter("hayloft_cache_hits_total", "Reads of distant blocks that needed no fetch")?,
-            misses: counter("hayloft_cache_misses_total", "Reads of distant blocks that needed a fetch")?,
-            saved_bytes: counter(
-                "hayloft_cache_saved_bytes_total",
-                "Bytes that other sites did not send again",
-            )?,
-            fetched_bytes: counter(
-                "hayloft_cache_fetched_bytes_total",
-                "Bytes fetched for misses and read-ahead",
-            )?,
-            used_bytes: m.int_gauge("hayloft_cache_used_bytes", "Memory that the cache uses")?,
-            limit_bytes: m.int_gauge("hayloft_cache_limit_bytes", "The value of `cache.data_size`")?,
-        })
-    }
-
-    pub fn update(&self, cache: &crate::cache::ReadCache) {
-        let totals = cache.totals();
-        self.hits.set(totals.hits);
-        self.misses.set(totals.misses);
-        self.saved_bytes.set(totals.saved_bytes);
-        self.fetched_bytes.set(totals.fetched_bytes);
-        self.used_bytes.set(i64::try_from(cache.used_bytes()).unwrap_or(i64::MAX));
-        self.limit_bytes.set(i64::try_from(cache.capacity()).unwrap_or(i64::MAX));
     }
 }
 

@@ -5,6 +5,7 @@
 //! ([`metric`]) belong to a node, not to the process, because the simulator runs many nodes in one process.
 
 pub mod bandwidth;
+pub mod cache;
 pub mod catalog;
 pub mod feed;
 pub mod lazy_span;

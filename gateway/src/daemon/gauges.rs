@@ -3,9 +3,9 @@
 use crate::admin::Admin;
 use crate::admin::health::set_gauges;
 use hayloft_common::config::GatewayConfig;
+use hayloft_common::telemetry::cache::CacheMetrics;
 use hayloft_common::telemetry::metric::{
-    BlockBufferMetrics, CacheMetrics, ClusterMetrics, MetricError, Metrics, certificate_expiry, peer_rtt,
-    waiting_polls,
+    BlockBufferMetrics, ClusterMetrics, MetricError, Metrics, certificate_expiry, peer_rtt, waiting_polls,
 };
 use hayloft_common::telemetry::worker::WorkerMetrics;
 use hayloft_common::worker::Host as _;

@@ -9,6 +9,7 @@ use super::world::RunningGateway;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
+use hayloft_common::cache::CacheLimits;
 use hayloft_common::k2v::{Context, KeyRange};
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::data::{
@@ -165,6 +166,28 @@ fn consecutive_ranges_take_one_round_trip_and_are_sent_once() {
 }
 
 #[test]
+fn read_ahead_yields_when_the_cache_is_too_small_for_all_sequences() {
+    on_a_cluster(true, |ctx| async move {
+        let (ctx, len, step) = (&ctx, 12 * MIB, MIB / 4);
+        let limits = CacheLimits { bytes: 16 << 20, ..CacheLimits::default() };
+        ctx.world.running_gateway(0).unwrap().membership.cluster().pool().cache().reset(limits);
+        for n in 0..6 {
+            put(ctx, n.to_string(), ContentSpec::fresh("random", 3 * n + 1, len).bytes(0..len)).await;
+        }
+        let read = async |n: u64| {
+            for start in (0..len).step_by(step as usize) {
+                assert_eq!(
+                    get(ctx, Some(CLIENT), &n.to_string(), start..start + step).await.len() as u64,
+                    step
+                );
+            }
+        };
+        let sequences = async { drop(join_all((0..6).map(read)).await) };
+        assert_below(cost(ctx, 0, sequences).await, 6 * len * 11 / 10, "six sequences");
+    });
+}
+
+#[test]
 fn other_sites_only_confirm_what_the_local_copy_has() {
     on_a_cluster(false, |ctx| async move {
         let ctx = &ctx;
@@ -173,7 +196,9 @@ fn other_sites_only_confirm_what_the_local_copy_has() {
         let thumbnails = async {
             for n in 0..20 {
                 let read = async {
-                    assert!(get(ctx, Some(CLIENT), &format!("thumbnails/{n}"), WHOLE).await == random(16_000))
+                    assert!(
+                        get(ctx, Some(CLIENT), &format!("thumbnails/{n}"), WHOLE).await == random(16_000)
+                    );
                 };
                 assert!(round_trips(read).await < 1.2);
             }
@@ -260,7 +285,7 @@ fn a_listing_of_versions_reads_one_version_of_each_folder() {
             gateway.objects.list_versions(&bucket, list).await
         });
         let listing = async {
-            assert!(round_trips(async { assert_eq!(folders.await.unwrap().entries.len(), 20) }).await < 1.2)
+            assert!(round_trips(async { assert_eq!(folders.await.unwrap().entries.len(), 20) }).await < 1.2);
         };
         assert_below(cost(&ctx, 0, listing).await / 20, 1000, "a folder");
     });

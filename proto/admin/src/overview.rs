@@ -108,7 +108,7 @@ pub struct TrafficPoint {
     pub latency_p50_ms: Option<f64>,
     /// The 99th percentile of the time to the response headers.
     pub latency_p99_ms: Option<f64>,
-    /// Reads of blocks from other sites that a gateway's cache answered.
+    /// Reads of blocks from other sites that had been read before, and that a gateway's cache answered.
     #[serde(default)]
     pub cache_hits: u64,
     /// Reads of blocks that had to be fetched from other sites.

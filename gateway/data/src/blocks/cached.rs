@@ -6,18 +6,16 @@
 //! A failed fetch fails only the read that started it. Those that waited for it try for themselves, all at once.
 
 use super::Blocks;
-use super::read::Piece;
+use super::in_flight::{Extent, OwnFetch};
+use super::piece::Piece;
 use crate::error::{DomainError, DomainResult};
 use bytes::Bytes;
-use crc_fast::{CrcAlgorithm, checksum};
-use futures::future::{FutureExt as _, Shared, join_all};
+use futures::future::{FutureExt as _, join_all};
 use hayloft_common::cache::{CacheTotals, ReadCache};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::slice::LEAF;
 use hayloft_proto::transport::flow_control::Direction;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,6 +25,8 @@ use tokio::sync::oneshot;
 const CHUNK: usize = 64 << 10;
 /// The memory of a chunk, apart from its bytes.
 const CHUNK_OVERHEAD: usize = 96;
+
+const MISS: CacheTotals = CacheTotals { hits: 0, misses: 1, saved_bytes: 0, fetched_bytes: 0 };
 
 /// Whether a read may use the cache. One that must show that the storage nodes have the data may not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,24 +49,6 @@ pub(super) enum Unit {
     Block,
 }
 
-/// Stored bytes of a block, from the offset `at`.
-#[derive(Clone)]
-struct Extent {
-    at: usize,
-    bytes: Bytes,
-}
-
-impl Extent {
-    fn range(&self) -> Range<usize> {
-        self.at..self.at + self.bytes.len()
-    }
-
-    /// Guards against faulty memory, in which the bytes may stay for a long time.
-    fn checksum(&self) -> u64 {
-        checksum(CrcAlgorithm::Crc32Iscsi, &self.bytes)
-    }
-}
-
 /// A value of the cache.
 #[derive(Default)]
 struct CachedBlock {
@@ -74,37 +56,6 @@ struct CachedBlock {
     chunks: Vec<(Extent, u64)>,
     /// The highest offset that clients have read. Only a read below it is a repeat, so a scan in small ranges makes no block popular.
     read_to: AtomicUsize,
-}
-
-/// Resolves to the bytes of a fetch, to `None` if it failed, or to an error if it was cancelled.
-type Outcome = Shared<oneshot::Receiver<Option<Extent>>>;
-
-/// A stored range that is being fetched.
-type RunningFetch = (Range<usize>, Outcome);
-
-/// The fetches that are running, by their block's key in the cache.
-#[derive(Default)]
-pub(super) struct InFlight(Mutex<BTreeMap<Hash, Vec<RunningFetch>>>);
-
-/// A fetch that other reads can wait for, until it is dropped.
-struct OwnFetch<'a> {
-    in_flight: &'a InFlight,
-    key: Hash,
-    range: Range<usize>,
-    outcome: Outcome,
-    done: Option<oneshot::Sender<Option<Extent>>>,
-}
-
-impl Drop for OwnFetch<'_> {
-    fn drop(&mut self) {
-        let mut all = self.in_flight.0.lock();
-        if let Some(fetches) = all.get_mut(&self.key) {
-            fetches.retain(|(_, outcome)| !outcome.ptr_eq(&self.outcome));
-            if fetches.is_empty() {
-                all.remove(&self.key);
-            }
-        }
-    }
 }
 
 fn overlaps(a: &Range<usize>, b: &Range<usize>) -> bool {
@@ -196,16 +147,17 @@ impl Blocks {
         self.cache.insert(key, Arc::new(CachedBlock { chunks, read_to }), bytes);
     }
 
-    /// Counts a client's read that needed no fetch of its own.
-    fn count_hit(&self, key: &Hash, range: &Range<usize>) {
+    /// Counts a client's read that needed no fetch of its own. The first use of bytes that were read ahead is a miss, since it saves nothing.
+    fn count_reuse(&self, key: &Hash, range: &Range<usize>) {
         let block = self.cache.peek::<CachedBlock>(key);
         let is_repeat =
             block.is_none_or(|block| block.read_to.fetch_max(range.end, Ordering::Relaxed) >= range.end);
-        if is_repeat {
+        self.cache.count(if is_repeat {
             self.cache.get::<CachedBlock>(key);
-        }
-        let saved_bytes = if is_repeat { range.len() as u64 } else { 0 };
-        self.cache.count(CacheTotals { hits: 1, saved_bytes, ..CacheTotals::default() });
+            CacheTotals { hits: 1, saved_bytes: range.len() as u64, ..CacheTotals::default() }
+        } else {
+            MISS
+        });
     }
 
     /// A `range` of a block's stored bytes. `None` if `unit` is a slice, and none can be had.
@@ -257,10 +209,8 @@ impl Blocks {
         }
         match reader {
             Reader::ReadAhead => return Ok(Some(Bytes::new())),
-            Reader::Client if has_fetched => {
-                self.cache.count(CacheTotals { misses: 1, ..CacheTotals::default() });
-            }
-            Reader::Client => self.count_hit(&key, &range),
+            Reader::Client if has_fetched => self.cache.count(MISS),
+            Reader::Client => self.count_reuse(&key, &range),
         }
         Ok(Some(assemble(&range, extents)))
     }

@@ -9,14 +9,17 @@ mod client_speed;
 pub mod digest;
 pub(crate) mod download;
 pub(crate) mod encrypt;
+mod in_flight;
 mod manifests;
 mod part_order;
+pub(crate) mod piece;
 pub mod read;
 mod read_ahead;
 pub(crate) mod receive;
 pub(crate) mod references;
 mod restore;
 pub(crate) mod rewrite;
+mod sequences;
 
 use crate::limits::{DomainConfig, UNCLAIMED_BYTES};
 use crate::rows::Rows;
@@ -50,8 +53,8 @@ pub(crate) struct Blocks {
     restoring: Semaphore,
     /// For blocks from other sites, and block lists.
     cache: ReadCache,
-    in_flight: cached::InFlight,
-    sequences: read_ahead::Sequences,
+    in_flight: in_flight::InFlight,
+    sequences: sequences::Sequences,
 }
 
 impl Blocks {
@@ -65,8 +68,8 @@ impl Blocks {
                 .store
                 .cache()
                 .unwrap_or_else(|| ReadCache::new(rows.env.clone(), CacheLimits::default())),
-            in_flight: cached::InFlight::default(),
-            sequences: read_ahead::Sequences::default(),
+            in_flight: in_flight::InFlight::default(),
+            sequences: sequences::Sequences::default(),
             flow: rows.store.flow(),
             part_order: PartOrder::default(),
             rows,

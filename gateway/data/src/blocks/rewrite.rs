@@ -7,7 +7,8 @@
 use super::Blocks;
 use super::budget::hold;
 use super::cached::Caching;
-use super::read::{Fetch, Piece};
+use super::piece::Piece;
+use super::read::Fetch;
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
 use crate::error::{DomainError, DomainResult};

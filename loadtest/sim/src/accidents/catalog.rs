@@ -1,6 +1,6 @@
 //! Lists and reads every object version through the first gateway, so that the data before and after an accident can be compared.
 
-use crate::api::customer_key_of;
+use crate::api::customer_keys::customer_key_of;
 use crate::clients::{Failure, SimContext};
 use crate::forge::ForgedRow;
 use futures::{StreamExt as _, TryStreamExt as _};

@@ -3,6 +3,7 @@
 //! It moves on to new keys and reads earlier ones again, so its deletions get old enough for their tombstones to be collected. In half of the runs
 //! the bucket has offline reads. A response that is marked as stale may be outdated, but must still have bytes that were written to its key.
 
+pub(super) mod customer_keys;
 mod repeated_reads;
 
 use super::admin::handle;
@@ -11,6 +12,7 @@ use super::clients::{Failure, SimContext};
 use super::content::{CONTENT_HEADER, ContentSpec};
 use super::world::RunningGateway;
 use bytes::Bytes;
+use customer_keys::{customer_key_of, with_customer_key};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, Permissions};
 use hayloft_gateway::api::auth::AuthConfig;
@@ -24,8 +26,6 @@ use hayloft_loadtest_core::history::{History, Outcome, State};
 use hayloft_proto::http::signer::{Coverage, Credentials};
 use http::{Method, Request, Response, StatusCode, header};
 use rand::RngExt as _;
-pub(super) use repeated_reads::customer_key_of;
-use repeated_reads::{get_request, with_customer_key};
 use std::time::Duration;
 
 const BUCKET: &str = "through-api";
@@ -265,6 +265,10 @@ impl ApiClient {
             self.ctx.violations.lock().extend(check::reads(name, key));
         }
     }
+}
+
+fn get_request(key: &str) -> http::request::Builder {
+    with_customer_key(Request::get(format!("/{BUCKET}/{key}")), customer_key_of(key))
 }
 
 fn is_stale(response: &Response<Bytes>) -> bool {

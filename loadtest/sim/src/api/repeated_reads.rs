@@ -1,33 +1,14 @@
 //! Reads that meet the gateway's cache: consecutive ranges, and requests that must be refused although their bytes are cached.
 
-use super::{ApiClient, BUCKET, REGION, is_stale};
+use super::customer_keys::{customer_key_of, with_customer_key};
+use super::{ApiClient, BUCKET, REGION, get_request, is_stale};
 use crate::content::{CONTENT_HEADER, ContentSpec};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hayloft_common::schema::Permissions;
 use hayloft_gateway::data::NewKey;
 use hayloft_proto::http::signer::Credentials;
 use http::request::Builder;
 use http::{Request, StatusCode, header};
-use md5::{Digest as _, Md5};
-
-/// Every third object has a customer key (SSE-C).
-pub(crate) fn customer_key_of(key: &str) -> Option<[u8; 32]> {
-    key.bytes().next_back().filter(|digit| digit % 3 == 1).map(|digit| [digit; 32])
-}
-
-pub(super) fn with_customer_key(request: Builder, key: Option<[u8; 32]>) -> Builder {
-    let Some(key) = key else { return request };
-    request
-        .header("x-amz-server-side-encryption-customer-algorithm", "AES256")
-        .header("x-amz-server-side-encryption-customer-key", STANDARD.encode(key))
-        .header("x-amz-server-side-encryption-customer-key-md5", STANDARD.encode(Md5::digest(key)))
-}
-
-pub(super) fn get_request(key: &str) -> Builder {
-    with_customer_key(Request::get(format!("/{BUCKET}/{key}")), customer_key_of(key))
-}
 
 impl ApiClient {
     /// Reads an object, and then again in the way that `choice` selects.

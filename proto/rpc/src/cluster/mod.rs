@@ -22,6 +22,7 @@ use crate::message::{self, Class, Message};
 use crate::roster::row_keys::{OpenedReply, Rejections, Sealer};
 use crate::transport::body::Body;
 use crate::transport::handshake::hello::Role;
+use crate::transport::peer_stats::NEAR_RTT;
 use crate::transport::peer_stats::PeerStats;
 use crate::transport::pool::{CallOptions, Pool};
 use crate::transport::trace;
@@ -58,9 +59,6 @@ const HEDGE_MAX: Duration = Duration::from_millis(500);
 
 /// How long a slow node is ranked last if it sends traffic but answers no call.
 const SUSPECT_DURATION: Duration = Duration::from_secs(1);
-
-/// Round-trip times below this count as equally near.
-pub(crate) const NEAR_RTT: Duration = Duration::from_millis(3);
 
 /// The extra hedge delay for a block transfer. It allows for a seek on a busy disk, or for sending a megabyte at 50 Mbit/s.
 const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);

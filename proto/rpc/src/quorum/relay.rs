@@ -14,7 +14,7 @@
 //! A node that is assigned neither a copy nor a fragment of a block, such as a witness (a tie-breaker node), is a *standby*: it gets only the
 //! reference, unless another node fails or is overdue.
 
-use crate::cluster::{Cluster, NEAR_RTT};
+use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
 use crate::message::block::{PassBlock, PutBlock, ReferBlocks};
 use crate::message::table::RowBytes;
@@ -29,6 +29,7 @@ use crate::quorum::writes::write_block;
 use crate::transport::body::Body;
 use crate::transport::flow_control::Direction::Upload;
 use crate::transport::flow_control::window::InFlight;
+use crate::transport::peer_stats::NEAR_RTT;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

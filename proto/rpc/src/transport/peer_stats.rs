@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Round-trip times below this count as equally near.
+pub(crate) const NEAR_RTT: Duration = Duration::from_millis(3);
 /// The minimum round trip is taken over this many pings, which covers a few minutes.
 const MIN_RTT_SAMPLES: usize = 64;
 

@@ -14,7 +14,6 @@ mod punch;
 mod shared;
 pub(super) mod warm_up;
 
-use crate::cluster::NEAR_RTT;
 use crate::error::{Refusal, RpcError};
 use crate::limits::{Limits, Sparse};
 use crate::message::Class;
@@ -31,6 +30,7 @@ use crate::transport::frame::{Request, TraceContext};
 use crate::transport::handler::{Handler, Incoming};
 use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::{Kind, Member, Role};
+use crate::transport::peer_stats::NEAR_RTT;
 use crate::transport::peer_stats::{PeerMeter, PeerStats};
 use crate::transport::reply_cache;
 use crate::transport::secure::Secure;
