@@ -119,6 +119,30 @@ def test_an_upgrade_from_0_5_dates_each_copy_as_soon_as_its_node_is_upgraded(own
     cluster.ctl("verify")
 
 
+def test_an_upgrade_from_0_5_compresses_in_frames_only_when_all_can_read_them(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
+    bucket, bodies = cluster.s3["bucket"], dict[str, bytes]()
+
+    def put_and_read_all(key: str) -> None:
+        bodies[key] = os.urandom(1 << 20).hex().encode()
+        cluster.client().put_object(Bucket=bucket, Key=f"{key}/text", Body=bodies[key])
+        for s3 in cluster.client(0), cluster.client(1):
+            folders = s3.list_object_versions(Bucket=bucket, Delimiter="/")["CommonPrefixes"]
+            assert {folder["Prefix"] for folder in folders} == {f"{name}/" for name in bodies}
+            for name, body in bodies.items():
+                where = {"Bucket": bucket, "Key": f"{name}/text"}
+                assert s3.get_object(**where)["Body"].read() == body
+                assert s3.get_object(**where, Range="bytes=70000-70099")["Body"].read() == body[70000:70100]
+
+    put_and_read_all("before")
+    first_gateway, last_gateway = cluster.processes("gateway")
+    for process in [first_gateway, *cluster.processes("storage"), last_gateway]:
+        cluster.replace(process)
+        put_and_read_all(process["name"])
+    wait_for(lambda: "range reads of compressed" not in text(cluster, "status"))
+    put_and_read_all("after")
+
+
 def test_an_upgrade_from_0_4_serves_a_pool_at_once_and_replaces_secrets_last(own_cluster: Cluster) -> None:
     cluster = own_cluster.start(programs=programs_of("0.4"))
     cluster.replace(cluster.processes("gateway")[0])

@@ -105,7 +105,9 @@ class Reads:
         parquet.write_table(table, file, compression="snappy", row_group_size=3_000, use_dictionary=False)
         self.put("table.parquet", file.getvalue())
         s3 = self.endpoint
-        store = fs.S3FileSystem(access_key=s3.access_key, secret_key=s3.secret_key, region=s3.region, endpoint_override=s3.url)
+        store = fs.S3FileSystem(
+            access_key=s3.access_key, secret_key=s3.secret_key, region=s3.region, endpoint_override=s3.url
+        )
 
         def read(_: int) -> None:
             if parquet.read_table(f"{s3.bucket}/table.parquet", columns=["c7"], filesystem=store)["c7"] != table["c7"]:

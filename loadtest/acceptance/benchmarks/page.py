@@ -224,7 +224,7 @@ def distant_reads(read: Read) -> Block:
     }
 
     def cell(figures: Json) -> str:
-        unit, name = next(each for each in ((1e6, "MB"), (1e3, "kB"), (1, "B")) if figures["bytes"] >= each[0] or each[0] == 1)
+        unit, name = next((each for each in ((1e6, "MB"), (1e3, "kB")) if figures["bytes"] >= each[0]), (1, "B"))
         return f"{number(figures['bytes'] / unit)} {name}, {number(figures['ms'])} ms"
 
     rows = [[name, cell(result["hayloft"][case]), cell(result["garage"][case])] for case, name in cases.items()]
