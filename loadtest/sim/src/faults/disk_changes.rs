@@ -95,7 +95,23 @@ pub(in super::super) async fn finish(world: &World) {
                 world.pull_disk(host, disk);
                 world.apply_disks(host);
             }
+            if waited > GIVE_UP_AFTER {
+                pull_unused(world, host);
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// A disk that was retired before its node first opened it is offline for good. The command then
+/// advises `--lost`, which loses nothing here.
+fn pull_unused(world: &World, host: HostId) {
+    for name in world.retiring_disks(host) {
+        let Some(disk) = world.position_of(host, &name) else { continue };
+        if matches!(blocks::owner(&world.disk(host, disk).salvage(blocks::MARKER)), Ok(None)) {
+            world.log.event(FAULT, format!("{name} of {} was never used and is pulled", world.name(host)));
+            world.pull_disk(host, disk);
+            world.apply_disks(host);
         }
     }
 }
