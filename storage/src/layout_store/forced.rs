@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// More than all starts of a node add to its incarnation.
 const SKIPPED_INCARNATIONS: u64 = 1 << 40;
+/// Survivors can have stopped in different phases of a layout change. They round their epochs up to a multiple of this, to force the same one.
+const SHARED_EPOCH_STEP: u64 = 1000;
 
 /// What `force-new-cluster` would lose on this node.
 #[derive(Clone, Debug)]
@@ -215,14 +217,15 @@ impl LayoutStore {
         };
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
-        let seed = if with.is_empty() {
-            self.env.random_u64()
+        let (from, seed) = if with.is_empty() {
+            (before.epoch, self.env.random_u64())
         } else {
-            Hash::of(&codec::msgpack(&[], &next)).top16().into()
+            let seed = Hash::of(&codec::msgpack(&[], &next)).top16().into();
+            (before.epoch.next_multiple_of(SHARED_EPOCH_STEP), seed)
         };
         // The epoch must exceed any that the other nodes may have reached without this one.
         let base = ActiveLayout {
-            epoch: forced_epoch(before.epoch, seed),
+            epoch: forced_epoch(from, seed),
             phase: Phase::Stable,
             old: None,
             queued: Vec::new(),
