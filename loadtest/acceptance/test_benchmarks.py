@@ -77,6 +77,10 @@ def results(tmp_path: pathlib.Path) -> pathlib.Path:
             "round_trip_ms": 100,
             "operations": [{"name": "PutObject", "stores": {"minio": {"errors": 0, "mean_ms": 250}}}],
         },
+        "distant_reads": {
+            "hayloft": {case: {"bytes": 1200, "ms": 42} for case in page.DISTANT_READS},
+            "garage": {case: {"bytes": 1_100_000, "ms": 270} for case in page.DISTANT_READS},
+        },
         "memory": {"upload_mib": [200], "download_mib": [100]},
     }
     (tmp_path / "results").mkdir()
@@ -100,6 +104,7 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         "| Three copies, relative to one node | 1.50 times | 1.00 to 2.00 |",
         "| PutObject | Not measured | Not measured | 250 ms (2.5 R) |",
         "| 16 uploads of 1 GiB | 200 MiB |",
+        "| GET of 1 MiB, again | 1.2 kB, 42 ms | 1.1 MB, 270 ms |",
         "| List 2,000 keys, 1 client | 4,000,000 keys/s (0.38 ms) | 1,000,000 keys/s (0.38 ms) |",
         "| Step, with 400,000 blocks per node |",
         "| Step, with 4,000,000 blocks per node |",

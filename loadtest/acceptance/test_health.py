@@ -20,6 +20,8 @@ MAY_REST = re.compile(
     r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_(stored|locked|upload)_bytes|rejected|"
     # Only traffic with other zones is counted.
     r"hayloft_bandwidth_bytes_per_second|"
+    # Each gateway here has a local copy, so it caches nothing. `test_read_cache.py` checks these.
+    r"hayloft_cache_(?!limit)|"
     # Recovery points are off in this cluster, and its metadata mirror may not be due yet.
     r"hayloft_recovery_|"
     # These are zero in a cluster with neither erasure coding nor a witness.

@@ -216,14 +216,16 @@ def test_a_gateway_without_a_zone_reads_from_the_nearest_node(own_cluster: Clust
 
     own_cluster.options |= {"fronts": True, "gateways": 1}
     DistantLinks(own_cluster.dir / "data")
-    name, body = {"Bucket": own_cluster.start().s3["bucket"], "Key": "near"}, os.urandom(1 << 20)
-    own_cluster.client().put_object(**name, Body=body)
+    # Different objects, because a repeated read comes from the gateway's cache.
+    bucket, bodies = own_cluster.start().s3["bucket"], {f"near{n}": os.urandom(1 << 20) for n in range(20)}
+    for key, body in bodies.items():
+        own_cluster.client().put_object(Bucket=bucket, Key=key, Body=body)
     *others, near = (node["name"] for node in own_cluster.processes("storage"))
     with Pool(own_cluster) as pool:
         far.update(others)
         s3 = pool.start().s3()
         time.sleep(3)  # For all connections to open.
         chunks.clear()
-        for _ in range(20):
-            assert s3.get_object(**name)["Body"].read() == body
-        assert chunks[near] > 10 * len(body) // 65536, chunks
+        for key, body in bodies.items():
+            assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == body
+        assert chunks[near] > (10 << 20) // 65536, chunks

@@ -208,26 +208,28 @@ def distance(read: Read) -> Block:
     return Block(f"{table(rows)}\n\nTCP settings of the hosts: {settings}.")
 
 
+DISTANT_READS = {
+    "head": "HEAD",
+    "again": "GET of 1 MiB, again",
+    "crowd": "32 first GETs of that object at once, in all",
+    "column": "One column of 0.5 MB from a Snappy Parquet file of 20 MB",
+    "ranges": "Each of 128 consecutive ranges of 64 KiB",
+    "not_modified": "GET that gets 304",
+    "anonymous": "Anonymous GET that gets 403",
+    "small_head": "With a local copy: HEAD of 16 kB",
+    "small_get": "With a local copy: GET of 16 kB",
+    "listing": "With a local copy: a listing of 1,000 keys, bytes per key",
+}
+
+
 def distant_reads(read: Read) -> Block:
     result = read("distant_reads")
-    cases = {
-        "head": "HEAD",
-        "again": "GET of 1 MiB, again",
-        "crowd": "32 first GETs of that object at once, in all",
-        "column": "One column of 0.5 MB from a Snappy Parquet file of 20 MB",
-        "ranges": "Each of 128 consecutive ranges of 64 KiB",
-        "not_modified": "GET that gets 304",
-        "anonymous": "Anonymous GET that gets 403",
-        "small_head": "With a local copy: HEAD of 16 kB",
-        "small_get": "With a local copy: GET of 16 kB",
-        "listing": "With a local copy: a listing of 1,000 keys, bytes per key",
-    }
 
     def cell(figures: Json) -> str:
         unit, name = next((each for each in ((1e6, "MB"), (1e3, "kB")) if figures["bytes"] >= each[0]), (1, "B"))
         return f"{number(figures['bytes'] / unit)} {name}, {number(figures['ms'])} ms"
 
-    rows = [[name, cell(result["hayloft"][case]), cell(result["garage"][case])] for case, name in cases.items()]
+    rows = [[name, cell(result["hayloft"][case]), cell(result["garage"][case])] for case, name in DISTANT_READS.items()]
     return Block(table([["Bytes that other homes send, and median time", "Hayloft", "Garage"], *rows]))
 
 

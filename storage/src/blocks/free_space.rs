@@ -120,9 +120,8 @@ impl BlockStore {
         let volume = usable.max_by_key(|volume| volume.available_for(object_bytes));
         let volume =
             volume.filter(|volume| volume.available_for(object_bytes) > 0).ok_or(BlockError::NoSpace)?;
-        if !self.space_limit().claim_block_of(object_bytes, (envelope.len() + redo.len()) as u64) {
-            return Err(BlockError::NoSpace);
-        }
+        let bytes = (envelope.len() + redo.len()) as u64;
+        let _claim = self.space_limit().claim_block_of(object_bytes, bytes).ok_or(BlockError::NoSpace)?;
         self.put_on(volume, Purpose::SmallObject(object_bytes), hash, envelope, redo).await
     }
 

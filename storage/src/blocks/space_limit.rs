@@ -13,10 +13,25 @@ const UNLIMITED: u64 = u64::MAX;
 pub struct SpaceLimit {
     limit: AtomicU64,
     blocks: AtomicU64,
+    /// The bytes of blocks that are being written, which a measurement may lack.
+    in_flight: AtomicU64,
     metadata: AtomicU64,
     /// The allowance was used up, and half of it is not free yet. A measurement lacks the rows that the metadata mirror has yet to copy, so without
     /// this it would admit a few more writes every second.
     is_exhausted: AtomicBool,
+}
+
+/// Keeps a block counted across measurements until its write has ended.
+#[must_use]
+pub(super) struct BlockClaim<'a> {
+    in_flight: &'a AtomicU64,
+    bytes: u64,
+}
+
+impl Drop for BlockClaim<'_> {
+    fn drop(&mut self) {
+        self.in_flight.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 /// The reserve from which the allowance for small objects is derived. A small limit must leave most of its space to other data.
@@ -30,14 +45,20 @@ fn large_data_limit(limit: u64) -> u64 {
 
 impl Default for SpaceLimit {
     fn default() -> Self {
-        Self { limit: UNLIMITED.into(), blocks: 0.into(), metadata: 0.into(), is_exhausted: false.into() }
+        Self {
+            limit: UNLIMITED.into(),
+            blocks: 0.into(),
+            in_flight: 0.into(),
+            metadata: 0.into(),
+            is_exhausted: false.into(),
+        }
     }
 }
 
 impl SpaceLimit {
     /// Sets the limit and the measured usage, in bytes.
     pub fn update(&self, limit: Option<u64>, blocks: u64, metadata: u64) {
-        self.blocks.store(blocks, Relaxed);
+        self.blocks.store(blocks.saturating_add(self.in_flight.load(Relaxed)), Relaxed);
         self.metadata.store(metadata, Relaxed);
         self.limit.store(limit.unwrap_or(UNLIMITED), Relaxed);
         if limit.is_none_or(|limit| self.used() < limit.midpoint(large_data_limit(limit))) {
@@ -74,23 +95,24 @@ impl SpaceLimit {
         self.limit().is_some_and(|limit| self.used() >= limit / 10 * 9)
     }
 
-    /// Counts a new block, unless the limit is reached. Returns whether it may be written.
-    pub(super) fn claim_block(&self, bytes: u64) -> bool {
+    /// Counts a new block, unless the limit is reached.
+    pub(super) fn claim_block(&self, bytes: u64) -> Option<BlockClaim<'_>> {
         self.claim_block_of(u64::MAX, bytes)
     }
 
     /// As `claim_block`, for a block of an object whose size is known.
-    pub(super) fn claim_block_of(&self, object_bytes: u64, bytes: u64) -> bool {
+    pub(super) fn claim_block_of(&self, object_bytes: u64, bytes: u64) -> Option<BlockClaim<'_>> {
         let is_allowed = self.limit().is_none_or(|limit| {
             self.admits_data(limit, small_object_allowance(reserve_below(limit), object_bytes))
         });
-        if is_allowed {
+        is_allowed.then(|| {
+            self.in_flight.fetch_add(bytes, Relaxed);
             self.blocks.fetch_add(bytes, Relaxed);
-        }
-        is_allowed
+            BlockClaim { in_flight: &self.in_flight, bytes }
+        })
     }
 
-    /// As `claim_block`, for rows.
+    /// Counts new rows, unless the limit is reached. Returns whether they may be written.
     pub fn claim_rows(&self, bytes: u64) -> bool {
         self.claim_metadata(Priority::NewData, bytes)
     }
@@ -127,12 +149,12 @@ mod tests {
     #[test]
     fn the_space_limit_stops_a_burst_of_any_new_data() {
         let space = SpaceLimit::default();
-        assert!(space.claim_block(1 << 50) && space.claim_rows(1 << 40));
+        assert!(space.claim_block(1 << 50).is_some() && space.claim_rows(1 << 40));
         space.update(Some(1000), 0, 0);
-        assert_eq!((0..100).filter(|_| space.claim_block(100)).count(), 10);
+        assert_eq!((0..100).filter(|_| space.claim_block(100).is_some()).count(), 10);
         assert_eq!((0..100).filter(|_| space.claim_rows(10)).count(), 0);
         space.update(Some(1000), 500, 60);
-        assert!(space.claim_block(100) && space.claim_rows(10));
+        assert!(space.claim_block(100).is_some() && space.claim_rows(10));
     }
 
     #[test]
@@ -140,15 +162,29 @@ mod tests {
         let (space, limit) = (SpaceLimit::default(), 200_000_000);
         space.update(Some(limit), 0, 0);
         for bytes in [1 << 20, 500_000] {
-            while space.claim_block_of(if bytes == 1 << 20 { 16 << 20 } else { bytes }, bytes) {}
+            while space.claim_block_of(if bytes == 1 << 20 { 16 << 20 } else { bytes }, bytes).is_some() {}
             assert!(space.is_reached() && space.used() + 1_000_000 < limit);
         }
-        while space.claim_block_of(50_000, 50_000) && space.claim_rows(200) {}
+        while space.claim_block_of(50_000, 50_000).is_some() && space.claim_rows(200) {}
         assert!((limit..limit + 51_000).contains(&space.used()) && !space.claim_rows(1));
         space.update(Some(limit), limit - 100_000, 0);
         assert!(!space.claim_rows(1), "a lower measurement alone does not end the refusals");
         space.update(Some(limit), limit - 2_000_000, 0);
         assert!(space.claim_rows(1));
+    }
+
+    #[test]
+    fn slow_writes_of_large_objects_leave_the_allowance_to_small_ones() {
+        let (space, limit, block) = (SpaceLimit::default(), 200_000_000, 1 << 20);
+        let mut claims = Vec::new();
+        for _second in 0..10 {
+            space.update(Some(limit), 190_000_000, 0);
+            claims.extend((0..3).filter_map(|_| space.claim_block(block)));
+        }
+        let written = 190_000_000 + block * claims.len() as u64;
+        drop(claims);
+        space.update(Some(limit), written, 0);
+        assert!(space.is_reached() && space.used() == written && space.claim_rows(200));
     }
 
     #[test]

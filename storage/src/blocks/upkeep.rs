@@ -106,9 +106,8 @@ impl BlockStore {
         envelope: Bytes,
         redo: Bytes,
     ) -> Result<Location, BlockError> {
-        if !self.space_limit().claim_block((envelope.len() + redo.len()) as u64) {
-            return Err(BlockError::NoSpace);
-        }
+        let bytes = (envelope.len() + redo.len()) as u64;
+        let _claim = self.space_limit().claim_block(bytes).ok_or(BlockError::NoSpace)?;
         let mut last = None;
         for volume in self.writable(&hash).await? {
             match self.put_on(&volume, purpose, hash, envelope.clone(), redo.clone()).await {

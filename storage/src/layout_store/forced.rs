@@ -221,7 +221,7 @@ impl LayoutStore {
             (before.epoch, self.env.random_u64())
         } else {
             let seed = Hash::of(&codec::msgpack(&[], &next)).top16().into();
-            (before.epoch.next_multiple_of(SHARED_EPOCH_STEP), seed)
+            (before.epoch.checked_next_multiple_of(SHARED_EPOCH_STEP).unwrap_or(u64::MAX), seed)
         };
         // The epoch must exceed any that the other nodes may have reached without this one.
         let base = ActiveLayout {

@@ -85,6 +85,25 @@ async fn forcing_succeeds_in_every_phase_of_a_move_and_keeps_the_rows_that_were_
 }
 
 #[tokio::test]
+async fn survivors_force_the_same_layout_in_whichever_phase_they_stopped() {
+    let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
+    let roles = [(OWN_ID, role("a")), (OTHER, role("b"))].into();
+    let mut forced = Vec::new();
+    for phases in 0..3 {
+        let (store, first) = store_with_layout(&engine()).await;
+        let mut layout =
+            first.apply(compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0).unwrap();
+        for _ in 0..phases {
+            layout = layout.next_phase().unwrap();
+        }
+        store.persist(&layout).await.unwrap();
+        store.force_layout(&[OTHER], PlantedBugs::default()).await.unwrap();
+        forced.push(store.stored_layout().await.0);
+    }
+    assert_eq!([&forced[0], &forced[0]], [&forced[1], &forced[2]]);
+}
+
+#[tokio::test]
 async fn states_follow_the_layout_and_outlive_a_restart() {
     let engine = engine();
     let (store, first) = store_with_layout(&engine).await;
