@@ -104,7 +104,7 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         "| Three copies, relative to one node | 1.50 times | 1.00 to 2.00 |",
         "| PutObject | Not measured | Not measured | 250 ms (2.5 R) |",
         "| 16 uploads of 1 GiB | 200 MiB |",
-        "| GET of 1 MiB, again | 1.2 kB, 42 ms | 1.1 MB, 270 ms |",
+        "| GET of 1 MiB, again | 1.20 kB, 42 ms | 1.10 MB, 270 ms |",
         "| List 2,000 keys, 1 client | 4,000,000 keys/s (0.38 ms) | 1,000,000 keys/s (0.38 ms) |",
         "| Step, with 400,000 blocks per node |",
         "| Step, with 4,000,000 blocks per node |",
