@@ -94,7 +94,11 @@ pub(crate) async fn run(
             let changed =
                 change_disks(&mut nodes, &file, (&config_file, &bandwidth_file), &machine, &env).await;
             *machine.disk_error.lock() = changed.as_ref().err().map(|error| format!("{error:#}"));
-            remove(&request_file).and(changed)
+            match changed {
+                // Removing the file confirms the change, so that is left to the next process, which applies the request again.
+                Ok(Change::NeedsRestart) => changed,
+                _ => remove(&request_file).and(changed),
+            }
         };
         let changed = tokio::select! { biased;
             () = &mut stop => break,
