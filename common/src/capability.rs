@@ -85,6 +85,9 @@ capabilities! {
     RecentlyDeleted since Release(0, 6), AllMembers, "finding recently deleted objects, and undoing a restore by its ID";
     BlockFrames since Release(0, 6), AllMembers, "range reads of compressed, encrypted blocks";
     FolderSkipping since Release(0, 6), StorageNodes, "listing versions by folder without reading the folders";
+    Invalidations since Release(0, 6), StorageNodes, "idle gateways that do not poll their buckets and feeds";
+    WideBatches since Release(0, 6), StorageNodes, "K2V batches that read all their partition keys at once";
+    GrantRemoval since Release(0, 6), AllMembers, "removing the rights on deleted buckets from access keys";
 }
 
 /// One use of a capability.

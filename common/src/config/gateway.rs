@@ -270,7 +270,7 @@ pub struct CacheConfig {
 impl Default for CacheConfig {
     fn default() -> Self {
         let CacheLimits { bytes: data_size, max_age: data_max_age } = CacheLimits::default();
-        Self { control_entries: 10_000, control_max_age: Duration::from_secs(30), data_size, data_max_age }
+        Self { control_entries: 100_000, control_max_age: Duration::from_secs(30), data_size, data_max_age }
     }
 }
 

@@ -8,8 +8,14 @@ use crate::crdt::{Crdt, Lww, LwwMap};
 use crate::crypt::Sealed;
 use crate::env::Env;
 use crate::id::BucketId;
+use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// The writer number of a stamp that marks a grant as removed. No clock issues it, because it is odd.
+const REMOVAL_WRITER: u64 = u64::MAX;
+/// How many removal marks a row keeps, so that a merge with a replica that is slightly behind does not bring their grants back.
+const KEPT_REMOVALS: usize = 32;
 
 /// The public half of an access key, such as `HK0123456789abcdef01234567`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,6 +85,30 @@ pub struct KeyRow {
     pub sealed: Option<Sealed>,
 }
 
+impl KeyRow {
+    /// The rights on each bucket, also those that were revoked, without removal marks.
+    pub fn grants(&self) -> impl Iterator<Item = (&BucketId, &Lww<Permissions>)> {
+        self.buckets.iter().filter(|(_, grant)| grant.stamp.writer != REMOVAL_WRITER)
+    }
+
+    /// Replaces a grant with a removal mark, which later merges drop. `stamp` must be above the grant's.
+    ///
+    /// Only for a deleted bucket: once the mark is gone, a stale replica can bring the grant back.
+    pub fn remove_grant(&mut self, bucket: BucketId, stamp: Stamp) {
+        self.buckets
+            .insert(bucket, Lww::new(Stamp { writer: REMOVAL_WRITER, ..stamp }, Permissions::default()));
+    }
+
+    fn drop_old_removals(&mut self) {
+        let marks = self.buckets.iter().filter(|(_, grant)| grant.stamp.writer == REMOVAL_WRITER);
+        let mut marks: Vec<(Stamp, BucketId)> = marks.map(|(bucket, grant)| (grant.stamp, *bucket)).collect();
+        marks.sort_unstable();
+        for (_, bucket) in marks.iter().rev().skip(KEPT_REMOVALS) {
+            self.buckets.remove(bucket);
+        }
+    }
+}
+
 impl fmt::Debug for KeyRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyRow").field("id", &self.id).field("deleted", &self.deleted).finish_non_exhaustive()
@@ -113,6 +143,7 @@ impl Row for KeyRow {
         self.expires_ms.merge(&other.expires_ms);
         self.create_bucket.merge(&other.create_bucket);
         Crdt::merge(&mut self.buckets, &other.buckets);
+        self.drop_old_removals();
         Crdt::merge(&mut self.local_aliases, &other.local_aliases);
     }
 

@@ -8,11 +8,11 @@ use hayloft_common::schema::{BucketRow, KeyId, KeyRow, Permissions, SettingsRow}
 use hayloft_gateway_api::authorize::effective;
 use hayloft_gateway_data::control::cached_settings::Settings;
 use hayloft_gateway_data::{Bucket, CallerAccess, DomainError, VersioningMode};
+use hayloft_gateway_data::{ControlRows, Freshness};
 use hayloft_proto::admin::{
     AccessGrant, AccessOfKey, AccessSource, AccessToBucket, BucketAccess, BucketProperties, EffectiveAccess,
     FeatureState,
 };
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A placeholder for any key that no policy or ACL mentions. Its id and name are the literal policy variables, so a pattern such as
@@ -152,18 +152,20 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
 }
 
 /// The settings of all buckets, fetched together.
-pub(super) struct AllSettings(BTreeMap<BucketId, SettingsRow>);
+pub(super) struct AllSettings(ControlRows<Settings>);
 
 impl AllSettings {
-    pub(super) fn take(&mut self, bucket: BucketId) -> Settings {
-        self.0.remove(&bucket).unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() }).into()
+    pub(super) fn of(&self, bucket: BucketId) -> Arc<Settings> {
+        self.0
+            .get(&bucket.0[..])
+            .cloned()
+            .unwrap_or_else(|| Arc::new(SettingsRow { bucket, ..SettingsRow::default() }.into()))
     }
 }
 
 impl Admin {
     pub(super) async fn all_settings(&self) -> AdminResult<AllSettings> {
-        let rows = self.gateway.control.all_settings().await?;
-        Ok(AllSettings(rows.into_iter().map(|row| (row.bucket, row)).collect()))
+        Ok(AllSettings(self.gateway.control.settings_listing(Freshness::Latest).await?))
     }
 
     fn deny_if_expired(&self, key: &KeyRow, access: EffectiveAccess) -> EffectiveAccess {
@@ -196,11 +198,11 @@ impl Admin {
     }
 
     pub(super) async fn key_access(&self, key: KeyRow) -> AdminResult<Vec<AccessToBucket>> {
-        let (key, mut all) = (Arc::new(key), self.all_settings().await?);
+        let (key, all) = (Arc::new(key), self.all_settings().await?);
         let mut accessible = Vec::new();
         for row in self.gateway.control.list_buckets().await? {
             tokio::task::yield_now().await;
-            let settings = all.take(row.id);
+            let settings = all.of(row.id);
             let access = match caller_access(&row, &settings) {
                 Ok(bucket) => access_of(&bucket, Some(&key)),
                 // Real requests also fail authorization when the settings cannot be read.

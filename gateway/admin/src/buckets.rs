@@ -12,6 +12,7 @@ use hayloft_gateway_api::s3::xml::encode_setting;
 use hayloft_gateway_data::limits::{CONTROL_PROPAGATION, FAN_OUT};
 use hayloft_gateway_data::store::undo::ensure_point;
 use hayloft_gateway_data::{self as data, Bucket, BucketCounters, DomainError, NewBucket};
+use hayloft_gateway_data::{ControlRows, Freshness};
 use hayloft_gateway_http::date;
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
@@ -36,9 +37,19 @@ fn conversion_to_api(record: &data::ClassConversion) -> ClassConversion {
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
 
-fn local_aliases(key: &KeyRow, bucket: BucketId) -> Vec<LocalAlias> {
-    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(bucket));
-    own.map(|(alias, _)| LocalAlias { access_key_id: key.id.to_string(), alias: alias.clone() }).collect()
+fn local_aliases(keys: &ControlRows<KeyRow>) -> BTreeMap<BucketId, Vec<LocalAlias>> {
+    let mut by_bucket: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for key in keys.values() {
+        for (alias, bucket) in
+            key.local_aliases.iter().filter_map(|(alias, target)| Some((alias, target.value?)))
+        {
+            by_bucket
+                .entry(bucket)
+                .or_default()
+                .push(LocalAlias { access_key_id: key.id.to_string(), alias: alias.clone() });
+        }
+    }
+    by_bucket
 }
 
 pub(super) fn no_such_bucket(text: &str) -> AdminError {
@@ -47,9 +58,11 @@ pub(super) fn no_such_bucket(text: &str) -> AdminError {
 
 impl Admin {
     pub(super) async fn list_buckets(&self, call: &Call) -> AdminResult<Vec<BucketListItem>> {
-        let (buckets, keys) =
-            tokio::try_join!(self.gateway.control.list_buckets(), self.gateway.control.list_keys())?;
-        let mut buckets = paged(call, buckets)?;
+        let (buckets, keys) = tokio::try_join!(
+            self.gateway.control.list_buckets(),
+            self.gateway.control.key_listing(Freshness::Latest)
+        )?;
+        let (mut buckets, mut local_aliases) = (paged(call, buckets)?, local_aliases(&keys));
         if let Some(ids) = call.query.get("ids") {
             let requested: BTreeSet<&str> = ids.split(',').collect();
             buckets.retain(|row| requested.contains(&*row.id.to_string()));
@@ -62,14 +75,14 @@ impl Admin {
                 );
             }
         }
-        let mut settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
+        let settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
             id: row.id,
             created: date::iso(row.created_ms),
             global_aliases: row.names(),
-            local_aliases: keys.iter().flat_map(|key| local_aliases(key, row.id)).collect(),
+            local_aliases: local_aliases.remove(&row.id).unwrap_or_default(),
             size: sizes.get(i).copied(),
-            access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
+            access: settings.as_ref().map(|all| access::properties(row, &all.of(row.id))),
         });
         Ok(items.collect())
     }

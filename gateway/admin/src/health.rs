@@ -57,6 +57,7 @@ mod spool_trend;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod verdicts;
 mod warnings;
 

@@ -26,7 +26,11 @@ pub mod control;
 #[doc(hidden)]
 pub mod held_leases;
 #[doc(hidden)]
+pub mod invalidation;
+#[doc(hidden)]
 pub mod items;
+#[doc(hidden)]
+pub mod lifecycle_scans;
 #[doc(hidden)]
 pub mod objects;
 #[doc(hidden)]
@@ -44,6 +48,7 @@ pub use control::encryption::NotEncrypted;
 pub use control::offline_reads::OfflineReads;
 pub use control::storage_class::ClassConversion;
 pub use control::subscribers::SubscriberKind;
+pub use control::table::{ControlRows, Freshness};
 pub use control::tokens::TokenChange;
 pub use control::types::*;
 pub use error::{DomainError, DomainResult};
@@ -93,7 +98,9 @@ pub struct Gateway {
     pub items: Arc<Items>,
     pub events: Events,
     pub feed: Arc<Feed>,
+    pub changes: Arc<invalidation::Tracker>,
     pub leases: held_leases::HeldLeases,
+    pub lifecycle_scans: lifecycle_scans::LifecycleScans,
     /// Shared by all ports.
     pub guesses: GuessLimiter,
     memory: Arc<Memory>,
@@ -130,7 +137,7 @@ impl BodyMemory {
 }
 
 impl Gateway {
-    /// Builds the data layer over `store`. Starts the task that refreshes control records, which ends with the gateway.
+    /// Builds the data layer over `store`. Starts the tasks that keep control records fresh, which end with the gateway.
     pub fn new(env: Env, store: Arc<dyn Store>, config: DomainConfig) -> Arc<Self> {
         let clock = HybridClock::new(env.clone());
         Self::with_clock(env, clock, store, config)
@@ -164,7 +171,7 @@ impl Gateway {
     ) -> Arc<Self> {
         let events = Events::new(env.clone());
         let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
-        let feed = rows.feed.clone();
+        let (feed, changes) = (rows.feed.clone(), rows.changes.clone());
         let control = Control::new(rows.clone(), source, &config);
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
@@ -178,7 +185,9 @@ impl Gateway {
             items,
             events,
             feed,
+            changes,
             leases,
+            lifecycle_scans: lifecycle_scans::LifecycleScans::default(),
             guesses: GuessLimiter::default(),
             memory,
             env,

@@ -51,11 +51,13 @@ pub const WRITE_BACK_BYTES: usize = 512 << 10;
 pub const REFER_BATCH: usize = 1024;
 /// Concurrent calls to different partitions, in one operation on many rows, references or prefixes.
 pub const FAN_OUT: usize = 16;
+/// Further concurrent calls that the batches of a gateway share. Each holds about one row, which makes 16 MiB with the default `inline_max`.
+pub const BATCH_CALLS: usize = 512;
 /// The rounds after which a listing that finds only tombstones returns a short page.
 pub const LIST_MAX_ROUNDS: usize = 256;
 /// The fewest entries that a listing requests from a node, because many tombstones may follow the last key.
 pub const LIST_MIN_READ: usize = 100;
-/// The refresh interval of cached control records (buckets, their settings, and access keys) that are in use.
+/// The refresh interval of control records (buckets, their settings, and access keys) that are in use, while no quorum confirms them.
 pub const CONTROL_REFRESH: Duration = Duration::from_secs(1);
 /// After this long, every gateway that uses a control record has refreshed it.
 pub const CONTROL_PROPAGATION: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
@@ -77,7 +79,9 @@ pub const BACKGROUND_FETCHES: usize = 16;
 
 /// The approximate size limit of a K2V response, raw plus base64. Searches beyond it are truncated.
 pub const MAX_K2V_RESPONSE: usize = 16 << 20;
-/// Concurrent searches of one ReadBatch.
+/// The bytes of items that the concurrent small reads of one K2V batch share.
+pub const K2V_BATCH_BYTES: usize = 8 << 20;
+/// Concurrent reads of one K2V batch that exceed their share of [`K2V_BATCH_BYTES`].
 pub const K2V_RANGE_CONCURRENCY: usize = 4;
 /// The batch size for single-item reads within one partition key.
 pub const K2V_READ_BATCH: usize = 50;
@@ -103,7 +107,7 @@ pub struct DomainConfig {
     pub block_ram_buffer_max: usize,
     /// Which blocks storage nodes pass on to one another.
     pub block_relay: BlockRelay,
-    /// Keys and bucket names in the cache.
+    /// The rows of each control table in the cache.
     pub control_entries: usize,
     /// A control record older than this is never used.
     pub control_max_age: Duration,
@@ -128,7 +132,7 @@ impl Default for DomainConfig {
             compression: Some(1),
             block_ram_buffer_max: 128 << 20,
             block_relay: BlockRelay::default(),
-            control_entries: 10_000,
+            control_entries: 100_000,
             control_max_age: Duration::from_secs(30),
             cache: CacheLimits::default(),
             index_shards: hayloft_common::limits::DEFAULT_INDEX_SHARDS,

@@ -15,6 +15,7 @@ use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::{MIGRATION_FINDINGS, MIGRATION_LEASES};
 use hayloft_common::schema::setting::{self, Setting as _};
 use hayloft_common::worker::{Host as _, Next, Report, Worker};
+use hayloft_gateway_data::control::cached_settings::Settings;
 use hayloft_gateway_data::control::confirmations::Item;
 use hayloft_gateway_data::overlay::history::{History, histories, is_complete, sole_version};
 use hayloft_gateway_data::overlay::local::versions_of;
@@ -111,9 +112,9 @@ impl Worker<Gateway> for Migration {
     /// One round for each bucket.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
         let (began, visited) = (gateway.env().now(), Mutex::new(Vec::new()));
-        let visit = |row: SettingsRow| {
-            visited.lock().push(row.bucket);
-            self.visit(gateway, report, row.bucket)
+        let visit = |settings: Arc<Settings>| {
+            visited.lock().push(settings.row.bucket);
+            self.visit(gateway, report, settings)
         };
         let work = buckets::for_each(gateway, report, setting::Origin::NUMBER, visit).await;
         let mut backoffs = self.backoffs.lock();
@@ -132,8 +133,14 @@ impl Migration {
         Self { own_record_number: record_number(name), backoffs: Mutex::default() }
     }
 
-    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
-        let env = gateway.env();
+    async fn visit(&self, gateway: &Gateway, report: &Report, cached: Arc<Settings>) -> DomainResult<Work> {
+        let (env, id) = (gateway.env(), cached.row.bucket);
+        if cached.active_origin()?.is_some_and(|origin| origin.is_filled)
+            && gateway.control.cached_bucket_row(id).await.is_ok()
+        {
+            self.backoffs.lock().remove(&id);
+            return Ok(Work::Done);
+        }
         let bucket = match gateway.control.bucket_row(id).await {
             Err(DomainError::NoSuchBucket { .. }) => {
                 return origin::forget(gateway, id).await.map(|()| Work::Done);

@@ -70,7 +70,7 @@ fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
     });
 }
 
-/// No disk writes may occur, although consumers keep long-polling and the gateway keeps renewing leases and trimming the feed.
+/// No disk writes may occur, although consumers keep waiting and the gateway keeps trimming the feed.
 #[test]
 fn an_idle_feed_causes_no_writes() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
@@ -111,7 +111,7 @@ fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters(
 }
 
 /// Starts the periodic jobs that a gateway's daemon runs in addition to those of the simulated gateway.
-fn start_jobs(ctx: &SimContext) -> Arc<Monitor> {
+pub(super) fn start_jobs(ctx: &SimContext) -> Arc<Monitor> {
     let daemon = ctx.world.running_gateway(0).unwrap();
     let env = &daemon.env;
     env.spawn("announce", Announcer::new(env.clone(), daemon.membership.clone(), None, String::new()).run());

@@ -9,7 +9,7 @@
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! Module layers, lowest first: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness
-//! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v` ← `workload transfers slow_clients contend keep settle health encryption
+//! inspect admin` ← `journal` ← `clients` ← `members` ← `operator commands archive k2v control` ← `workload transfers slow_clients contend keep settle health encryption
 //! feed` ← `shares` ← `accidents points space` ← `run` ← `meta scale` ← `command`.
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
@@ -20,6 +20,8 @@ mod admin;
 mod api;
 mod archive;
 #[cfg(test)]
+mod background_cost;
+#[cfg(test)]
 mod bridged;
 #[cfg(test)]
 mod byte_budgets;
@@ -29,6 +31,7 @@ mod command;
 mod commands;
 mod contend;
 mod content;
+mod control;
 mod coverage;
 mod detection;
 mod encryption;

@@ -4,6 +4,7 @@ use super::api::ApiClient;
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, SimContext};
 use super::contend::CasHistory;
+use super::control;
 use super::faults::disk_changes;
 use super::faults::ledger::Ledger;
 use super::faults::mix::Kind;
@@ -306,6 +307,10 @@ fn start_faults_and_operators(ctx: &SimContext, options: &Options, ledger: &Ledg
     world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
     if world.knobs.layout_every.is_some() {
         world.spawn_round_task("abandoned changes", abandon::run(ctx.clone(), until));
+    }
+    // A dishonest node may hide a row from any quorum that it is in.
+    if world.knobs.encryption.dishonesty == crate::options::Dishonesty::Off {
+        world.spawn_round_task("control tables", control::run(ctx.clone(), until));
     }
     if options.commands {
         world.spawn_round_task("commands", commands::run(ctx.clone(), until));

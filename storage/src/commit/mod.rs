@@ -21,6 +21,7 @@
 //! Memory is bounded: each job holds a permit for its size from before it is queued until it completes.
 
 mod block_index;
+mod invalidations;
 mod job;
 mod queue;
 mod stats;

@@ -1,5 +1,6 @@
 //! Wakes the long-polling RPC calls that wait for a change of an object's row, or for a new event in a change feed.
 
+use super::invalidations::Invalidations;
 use crate::meta::{Batch, Space};
 use crate::tables::key;
 use hayloft_common::schema::TableId;
@@ -12,7 +13,10 @@ use std::sync::Arc;
 type WatchedKey = (Space, Vec<u8>);
 
 #[derive(Default)]
-pub struct Watchers(Mutex<BTreeMap<WatchedKey, watch::Sender<()>>>);
+pub struct Watchers {
+    keys: Mutex<BTreeMap<WatchedKey, watch::Sender<()>>>,
+    pub(crate) invalidations: Invalidations,
+}
 
 /// A registration, which ends when it is dropped.
 pub struct Watcher {
@@ -25,13 +29,13 @@ impl Watchers {
     /// Registers for the batches that are built from now on. A batch that is being written may be missed, so the caller waits for a
     /// barrier before it reads the present state.
     pub fn watch(self: &Arc<Self>, key: WatchedKey) -> Watcher {
-        let changes = self.0.lock().entry(key.clone()).or_default().subscribe();
+        let changes = self.keys.lock().entry(key.clone()).or_default().subscribe();
         Watcher { watchers: self.clone(), key, changes }
     }
 
     /// The watchers to wake once `batch` is committed.
     pub(super) fn affected(&self, batch: &Batch) -> Vec<watch::Sender<()>> {
-        let watched = self.0.lock();
+        let watched = self.keys.lock();
         if watched.is_empty() {
             return Vec::new();
         }
@@ -56,7 +60,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        let mut watched = self.watchers.0.lock();
+        let mut watched = self.watchers.keys.lock();
         // Drop the receiver under the lock, so that if the last two watchers are dropped concurrently, exactly one sees no receivers left.
         drop(std::mem::replace(&mut self.changes, watch::Sender::new(()).subscribe()));
         if watched.get(&self.key).is_some_and(|sender| sender.receiver_count() == 0) {
@@ -85,6 +89,6 @@ mod tests {
             assert_eq!(watchers.affected(&batch).len(), woken, "{space:?}");
         }
         drop(registrations);
-        assert!(watchers.0.lock().is_empty());
+        assert!(watchers.keys.lock().is_empty());
     }
 }

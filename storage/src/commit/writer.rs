@@ -1,6 +1,7 @@
 //! The commit queue's writer: applies a group of jobs in order, commits them as one batch, and sends each job its result.
 
 use super::block_index::{IndexChanges, relocate, relocate_retained};
+use super::invalidations;
 use super::job::{CommitError, Job, Outcome, Step};
 use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
@@ -59,6 +60,7 @@ impl Writer {
         let written = self.k2v.assign_positions(&*self.engine, &mut overlay).and_then(|sequenced| {
             let mut batch = overlay.into_batch();
             let affected = self.watchers.affected(&batch);
+            let invalidated = invalidations::topics_of(&batch);
             let observer = self.index_observer.as_deref();
             let changes = IndexChanges::collect(
                 &*snapshot,
@@ -66,6 +68,7 @@ impl Writer {
                 observer.is_some_and(IndexObserver::is_retaining),
             )?;
             self.commit(batch)?;
+            self.watchers.invalidations.record(invalidated);
             if let Some(observer) = observer {
                 changes.report(observer);
             }

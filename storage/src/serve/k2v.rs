@@ -19,9 +19,9 @@ use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::k2v::{
-    InsertK2v, InsertK2vReply, K2vCounts, K2vEntryRow, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v,
+    InsertK2v, InsertK2vReply, K2vCounts, K2vEntry, K2vEntryRow, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v,
     PollK2vReply, ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals,
-    ReadK2vTotalsReply, WatchK2v, WatchK2vReply,
+    ReadK2vTotalsReply, WatchK2v, WatchK2vReply, Within,
 };
 use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
 use hayloft_proto_rpc::quorum::k2v::{PlacedRow, write_batch};
@@ -111,9 +111,22 @@ impl Service {
         reply(&InsertK2vReply { refused })
     }
 
-    pub(super) async fn read_k2v_items(
+    pub(super) async fn read_k2v_items(&self, request: Request<ReadK2vItems>) -> HandlerResult {
+        self.items_within(request.message, usize::MAX, request.may_confirm).await
+    }
+
+    pub(super) async fn read_k2v_items_within(
         &self,
-        Request { message, may_confirm, .. }: Request<ReadK2vItems>,
+        request: Request<Within<ReadK2vItems>>,
+    ) -> HandlerResult {
+        self.items_within(request.message.read, request.message.max_bytes as usize, request.may_confirm).await
+    }
+
+    async fn items_within(
+        &self,
+        message: ReadK2vItems,
+        max_bytes: usize,
+        may_confirm: bool,
     ) -> HandlerResult {
         check_at_most(message.sort_keys.len(), MAX_K2V_INSERTS, "items")?;
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
@@ -121,7 +134,10 @@ impl Service {
         let is_small = message.sort_keys.len() <= MAX_INLINE_ITEMS;
         let read = move |rows: &Rows| Ok(tables.read_k2v_items(&*rows.engine.snapshot(), &message)?);
         let rows = &self.node.rows;
-        let found = if is_small { rows.read_inline(read).await? } else { rows.blocking(read).await? };
+        let mut found = if is_small { rows.read_inline(read).await? } else { rows.blocking(read).await? };
+        if found.rows.iter().flatten().map(|row| row.len()).sum::<usize>() > max_bytes {
+            found.rows.clear();
+        }
         self.reply_or_confirm(
             may_confirm,
             &found,
@@ -130,9 +146,22 @@ impl Service {
         )
     }
 
-    pub(super) async fn read_k2v_range(
+    pub(super) async fn read_k2v_range(&self, request: Request<ReadK2vRange>) -> HandlerResult {
+        self.range_within(request.message, usize::MAX, request.may_confirm).await
+    }
+
+    pub(super) async fn read_k2v_range_within(
         &self,
-        Request { message, may_confirm, .. }: Request<ReadK2vRange>,
+        request: Request<Within<ReadK2vRange>>,
+    ) -> HandlerResult {
+        self.range_within(request.message.read, request.message.max_bytes as usize, request.may_confirm).await
+    }
+
+    async fn range_within(
+        &self,
+        message: ReadK2vRange,
+        max_bytes: usize,
+        may_confirm: bool,
     ) -> HandlerResult {
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let plane = self.node.rows.plane()?;
@@ -142,7 +171,14 @@ impl Service {
             let log_position = k2v.log_position(&*rows.engine)?;
             tables.read_k2v_range(&*rows.engine.snapshot(), &message, log_position).map_err(RpcError::from)
         };
-        let page = self.node.rows.blocking(read).await?;
+        let mut page = self.node.rows.blocking(read).await?;
+        let size = |entry: &K2vEntry| match &entry.row {
+            K2vEntryRow::Row(row) => entry.sort_key.len() + row.len(),
+            K2vEntryRow::Hash(hash) => entry.sort_key.len() + size_of_val(hash),
+        };
+        if page.entries.iter().map(size).sum::<usize>() > max_bytes {
+            page.next = std::mem::take(&mut page.entries).first().map(|first| first.sort_key.to_vec().into());
+        }
         let rows = page.entries.iter().filter_map(|entry| match &entry.row {
             K2vEntryRow::Row(row) => Some(&row[..]),
             K2vEntryRow::Hash(_) => None,

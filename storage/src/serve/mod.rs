@@ -11,6 +11,7 @@ mod confirm;
 mod feed;
 mod flow;
 mod foreign_dials;
+mod invalidation;
 mod k2v;
 mod membership;
 mod operate;
@@ -46,7 +47,7 @@ use hayloft_proto_rpc::transport::join::Registrar;
 use hayloft_proto_rpc::transport::server::{Connection, Handler, Incoming};
 use hayloft_proto_rpc::transport::trace;
 use rollback_gate::RollbackGate;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
@@ -62,6 +63,8 @@ pub struct Service {
     /// Held while a corrupt row is being replaced.
     repairing_row: Arc<Semaphore>,
     watch_slots: Semaphore,
+    /// Identifies the log of invalidations, which lasts only as long as the process.
+    invalidation_log: OnceLock<u64>,
     leases: Leases,
     rollback_gate: Arc<RollbackGate>,
     foreign_dials: ForeignDials,
@@ -140,10 +143,15 @@ handlers! {
         AwaitChange => await_change,
         UseLease => use_lease,
     }
+    invalidation {
+        AwaitInvalidations => await_invalidations,
+    }
     k2v {
         InsertK2v => insert_k2v,
         ReadK2vItems => read_k2v_items,
         ReadK2vRange => read_k2v_range,
+        ReadK2vItemsWithin => read_k2v_items_within,
+        ReadK2vRangeWithin => read_k2v_range_within,
         ReadK2vIndex => read_k2v_index,
         ReadK2vTotals => read_k2v_totals,
         WatchK2v => watch_k2v,
@@ -250,6 +258,7 @@ impl Service {
             relay_budget: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
             repairing_row: Arc::new(Semaphore::new(1)),
             watch_slots: Semaphore::new(MAX_WATCHERS),
+            invalidation_log: OnceLock::new(),
             leases: Leases::default(),
             rollback_gate: RollbackGate::new(),
             foreign_dials: ForeignDials::default(),

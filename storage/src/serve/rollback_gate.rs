@@ -11,20 +11,23 @@ use hayloft_common::id::NodeId;
 use hayloft_common::watch;
 use hayloft_proto_rpc::message::Message as _;
 use hayloft_proto_rpc::message::cas::PrepareRow;
-use hayloft_proto_rpc::message::k2v::{ReadK2vItems, ReadK2vRange};
+use hayloft_proto_rpc::message::k2v::{ReadK2vItems, ReadK2vItemsWithin, ReadK2vRange, ReadK2vRangeWithin};
 use hayloft_proto_rpc::message::reseal::ScanRows;
-use hayloft_proto_rpc::message::table::{ListKeys, ReadRange, ReadRow};
+use hayloft_proto_rpc::message::table::{ListKeys, ReadFolders, ReadRange, ReadRow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The requests whose rows a gateway may write back.
-const READS: [u16; 7] = [
+const READS: [u16; 10] = [
     ReadRow::METHOD,
     ReadRange::METHOD,
+    ReadFolders::METHOD,
     ListKeys::METHOD,
     PrepareRow::METHOD,
     ReadK2vItems::METHOD,
     ReadK2vRange::METHOD,
+    ReadK2vItemsWithin::METHOD,
+    ReadK2vRangeWithin::METHOD,
     ScanRows::METHOD,
 ];
 

@@ -292,6 +292,13 @@ impl LifecycleRule {
         self.filter.iter().any(|filter| predicate(filter) || filter.and.as_deref().is_some_and(predicate))
     }
 
+    /// The prefix of all keys that the rule matches.
+    fn key_prefix(&self) -> &str {
+        let of_filter =
+            self.filter.as_ref().and_then(|filter| filter.and.as_deref().unwrap_or(filter).prefix.as_ref());
+        self.prefix.as_ref().or(of_filter).map_or("", String::as_str)
+    }
+
     /// Whether the rule is enabled and its filter matches.
     pub fn applies_to(&self, item: &LifecycleItem<'_>) -> bool {
         self.status == Status::Enabled
@@ -398,6 +405,34 @@ impl Lifecycle {
 
     pub fn aborts_uploads(&self) -> bool {
         self.rules.iter().any(|rule| rule.abort_incomplete_multipart_upload.is_some())
+    }
+
+    /// The prefixes under which a rule can expire or transition something. `has_versions` is false if the bucket never had versioning.
+    pub fn version_prefixes(&self, has_versions: bool) -> Vec<String> {
+        self.prefixes(|rule| {
+            let expiration = rule.expiration.clone().unwrap_or_default();
+            let needs_versions = expiration.expired_object_delete_marker == Some(true)
+                || rule.noncurrent_version_expiration.is_some()
+                || !rule.noncurrent_transitions.is_empty();
+            expiration.days.is_some()
+                || expiration.date.is_some()
+                || !rule.transitions.is_empty()
+                || has_versions && needs_versions
+        })
+    }
+
+    /// The prefixes under which a rule can abort an upload.
+    pub fn upload_prefixes(&self) -> Vec<String> {
+        self.prefixes(|rule| rule.abort_incomplete_multipart_upload.is_some())
+    }
+
+    /// The prefixes of some enabled rules, in order. None begins with another.
+    fn prefixes(&self, is_wanted: impl Fn(&LifecycleRule) -> bool) -> Vec<String> {
+        let rules = self.rules.iter().filter(|rule| rule.status == Status::Enabled && is_wanted(rule));
+        let mut prefixes: Vec<String> = rules.map(|rule| rule.key_prefix().to_owned()).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
+        prefixes
     }
 
     /// Whether any rule filters by tags.

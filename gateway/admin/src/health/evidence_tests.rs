@@ -79,8 +79,12 @@ fn an_incident_needs_attention_until_it_is_accepted_and_the_next_one_does_again(
 
 #[test]
 fn a_fault_cannot_be_accepted() {
-    let faults: [fn(&mut Facts); 2] = [
+    let faults: [fn(&mut Facts); 3] = [
         |facts| facts.has_open_review = true,
+        |facts| {
+            let (id, took) = (hayloft_common::id::BucketId::default(), std::time::Duration::from_hours(30));
+            facts.lifecycle_lags.push(super::facts::LifecycleLag { id, bucket: "logs".into(), took });
+        },
         |facts| evidence(facts, 0).failing_workers.push("scrub".into()),
     ];
     for fault in faults {

@@ -72,6 +72,16 @@ pub struct Facts {
     /// This gateway's own roster revokes it.
     pub is_revoked: bool,
     pub accepted: Accepted,
+    pub lifecycle_lags: Vec<LifecycleLag>,
+}
+
+/// A bucket whose lifecycle rules have fallen behind.
+#[derive(Clone, Debug)]
+pub struct LifecycleLag {
+    pub id: hayloft_common::id::BucketId,
+    pub bucket: String,
+    /// How long the latest round took, or has taken so far.
+    pub took: std::time::Duration,
 }
 
 /// What a gateway knows about the cluster's keys. The default is a cluster without encryption.

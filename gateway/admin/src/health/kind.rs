@@ -169,6 +169,7 @@ kinds! {
     }
     "monitoring.md#background-workers" {
         WorkerFailing "The worker {subject} keeps failing."
+        LifecycleBehind "The lifecycle rules of bucket {subject} are behind: their daily pass has taken {measure}."
     }
     "monitoring.md#notification-and-replication-lag" {
         EventsLost "{subject} has lost events at the limits of the feed."

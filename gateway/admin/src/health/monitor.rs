@@ -3,23 +3,22 @@
 use super::acceptance::Accepted;
 use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
-use super::locked::LockedBytes;
 use super::loss::LossSearch;
 use super::model::assess;
 use super::replacements::pending_replacements;
 use super::spool_trend::SpoolTrend;
 use super::survey::Survey;
+use super::usage::Usage;
 use crate::announce::Announcer;
 use hayloft_common::boxed;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Loss, Partition};
 use hayloft_common::schema::BucketRow;
+use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::setting::number::ACCEPTED_WARNINGS;
-use hayloft_common::schema::setting::{ObjectLock, Setting as _, Targets};
 use hayloft_common::worker::Host as _;
 use hayloft_gateway_data::control::cached_settings::read_record;
-use hayloft_gateway_data::limits::FAN_OUT;
 use hayloft_gateway_data::{BucketCounters, DomainError, Gateway};
 use hayloft_gateway_http::tls::Tls;
 use hayloft_gateway_jobs::reseal::Resealer;
@@ -51,7 +50,7 @@ const METRICS_USAGE_TTL: Duration = Duration::from_mins(1);
 /// How long metrics scrapes reuse the status of the change feeds.
 const METRICS_FEED_STATUS_TTL: Duration = Duration::from_secs(10);
 /// How long a request waits for fresh bucket usage or feed status before it uses the previous values.
-const REFRESH_WAIT: Duration = Duration::from_secs(1);
+const REFRESH_WAIT: Duration = Duration::from_millis(800);
 
 pub struct Monitor {
     pub(super) membership: Arc<Membership>,
@@ -60,7 +59,7 @@ pub struct Monitor {
     resealer: Option<Arc<Resealer>>,
     survey: Arc<Survey>,
     loss: Arc<LossSearch>,
-    locked: Arc<LockedBytes>,
+    usage: Usage,
     state: Mutex<State>,
 }
 
@@ -115,13 +114,13 @@ impl Monitor {
         resealer: Option<Arc<Resealer>>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            usage: Usage::new(membership.cluster().clone(), gateway.clone()),
             membership,
             gateway,
             tls,
             resealer,
             survey: Arc::default(),
             loss: Arc::default(),
-            locked: Arc::default(),
             state: Mutex::default(),
         })
     }
@@ -395,6 +394,7 @@ impl Monitor {
             unavailable,
             encryption,
             feeds: self.survey.feeds(),
+            lifecycle_lags: self.survey.lifecycle_lags(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             loss: self.loss.loss(),
             setting_warnings: hayloft_common::warnings::current(),
@@ -491,19 +491,7 @@ impl Monitor {
 
     /// Sums the usage counters of all buckets, and caches the totals.
     pub async fn count(&self) -> Result<StoredData, DomainError> {
-        let buckets = self.gateway.control.list_buckets().await?;
-        let mut stored =
-            StoredData { buckets: buckets.len(), locked_bytes: Some(0), ..StoredData::default() };
-        for batch in buckets.chunks(FAN_OUT) {
-            let counters = batch.iter().map(|row| self.bucket_usage(row));
-            for (counters, locked) in futures::future::try_join_all(counters).await? {
-                stored.objects = stored.objects.saturating_add(counters.objects);
-                stored.bytes = stored.bytes.saturating_add(counters.bytes);
-                stored.upload_bytes = stored.upload_bytes.saturating_add(counters.part_bytes);
-                stored.locked_bytes =
-                    stored.locked_bytes.zip(locked).map(|(sum, bytes)| sum.saturating_add(bytes));
-            }
-        }
+        let stored = self.usage.total(self.now_ms()).await?;
         let mut state = self.state.lock();
         (state.stored, state.counted_at, state.cached_health) = (Some(stored), Some(self.now()), None);
         Ok(stored)
@@ -514,14 +502,7 @@ impl Monitor {
         &self,
         row: &BucketRow,
     ) -> Result<(BucketCounters, Option<u64>), DomainError> {
-        let control = &self.gateway.control;
-        let (counters, settings) = futures::join!(control.counters(row), control.settings(row.id));
-        let counters = counters?;
-        let locked = match settings {
-            Ok(settings) if settings.row.document(ObjectLock::NUMBER).is_none() => Some(0),
-            _ => self.locked.of(self.membership.cluster(), row, counters.bytes, self.now_ms()).await,
-        };
-        Ok((counters, locked))
+        self.usage.of(row, self.now_ms()).await
     }
 
     fn now(&self) -> Duration {

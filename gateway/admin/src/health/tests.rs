@@ -111,6 +111,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         setting_warnings: Vec::new(),
         loss: None,
         has_open_review: false,
+        lifecycle_lags: Vec::new(),
         choices: hayloft_proto::roster::Choices::default(),
         is_revoked: false,
         replacements: BTreeMap::new(),

@@ -30,6 +30,7 @@ pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     all.extend(other_cluster_warning(facts));
     all.extend(recovery_warnings(facts));
     all.extend(failing_workers(facts).chain(feeds).chain(open_review(facts)).map(Warning::fault));
+    all.extend(lifecycle_lags(facts).map(Warning::fault));
     all.extend(disk_errors(facts));
     all.extend(leave_requests(facts));
     all.extend(unreturned_space(facts).into_iter().chain(forecasts(facts)).map(Warning::notice));
@@ -79,6 +80,15 @@ fn failing_workers(facts: &Facts) -> impl Iterator<Item = Problem> {
     });
     own.chain(of_nodes)
         .map(|worker| Problem::new(Kind::WorkerFailing, worker, "`hayloft worker list --errors` shows why."))
+}
+
+fn lifecycle_lags(facts: &Facts) -> impl Iterator<Item = Problem> {
+    facts.lifecycle_lags.iter().map(|lag| {
+        let advice = "Expired objects stay, and take space. `hayloft worker list --errors` shows if the pass fails. Otherwise, give \
+                      the rules a prefix, or spread the objects over several buckets.";
+        let subject = Subject::new("bucket", &lag.id.to_string(), format!("\"{}\"", lag.bucket));
+        Problem::new(Kind::LifecycleBehind, subject, advice).measure(lag.took.as_secs(), Unit::Seconds)
+    })
 }
 
 fn open_review(facts: &Facts) -> Option<Problem> {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// The longest description, in characters. The advice names the command that shows the rest.
 const MAX_DESCRIPTION: usize = 400;
 
-type Buckets = BTreeMap<BucketId, (BucketRow, Settings)>;
+type Buckets = BTreeMap<BucketId, (BucketRow, std::sync::Arc<Settings>)>;
 
 pub(super) struct InventoryEntry {
     pub(super) item: Item,
@@ -160,11 +160,11 @@ fn machine_items(roster: &Roster) -> Vec<InventoryEntry> {
 impl Admin {
     /// All items, grouped by kind, including those that the operator has already confirmed as legitimate.
     pub(super) async fn inventory(&self) -> AdminResult<Vec<InventoryEntry>> {
-        let (control, mut settings) = (&self.gateway.control, self.all_settings().await?);
+        let (control, settings) = (&self.gateway.control, self.all_settings().await?);
         let (rows, keys, tokens) =
             tokio::try_join!(control.list_buckets(), control.list_keys(), control.list_admin_tokens())?;
         let buckets: Buckets =
-            rows.into_iter().map(|row| (row.id, (row.clone(), settings.take(row.id)))).collect();
+            rows.into_iter().map(|row| (row.id, (row.clone(), settings.of(row.id)))).collect();
         let mut all: Vec<InventoryEntry> = match control.targets().await {
             Err(error @ DomainError::Damaged { .. }) => {
                 vec![InventoryEntry {

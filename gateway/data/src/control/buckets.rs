@@ -8,6 +8,7 @@
 //! so it starts in `objects::bucket`.
 
 use super::shards::{balanced_id, check_count, default_count};
+use super::table::{ControlRows, Freshness};
 use super::types::{
     Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket, bucket_name,
     empty_row,
@@ -15,6 +16,7 @@ use super::types::{
 use super::usage::count_objects;
 use super::{Control, Source};
 use crate::error::{DomainError, DomainResult};
+use crate::limits::FAN_OUT;
 use crate::rows::all;
 use crate::store::row_bytes;
 use hayloft_common::boxed;
@@ -86,7 +88,7 @@ impl Control {
     }
 
     async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> DomainResult<Arc<Bucket>> {
-        let cached = if fresh { None } else { self.buckets.get(self.rows.env.now(), &id) };
+        let cached = if fresh { None } else { self.buckets.get(&id.0) };
         let row = match cached {
             Some(row) => BucketRow::clone(&row),
             None => self.bucket_row(id).await.map_err(|error| match error {
@@ -105,18 +107,16 @@ impl Control {
     #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
     #[boxed]
     pub async fn bucket_row(&self, id: BucketId) -> DomainResult<BucketRow> {
-        let read_at = self.rows.env.now();
-        let read = self.control_row::<BucketRow>(&id.0);
-        let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
-        match row {
-            Some(row) if !row.deleted => {
-                self.buckets.put(read_at, id, Arc::new(row.clone()));
-                Ok(row)
-            }
-            _ => {
-                self.buckets.remove(&id);
-                Err(no_such_bucket(id))
-            }
+        let (row, _) = tokio::try_join!(self.buckets.read(&id.0), self.read_settings(id))?;
+        row.as_deref().cloned().ok_or_else(|| no_such_bucket(id))
+    }
+
+    /// A live bucket's row, from the cache if possible.
+    #[boxed]
+    pub async fn cached_bucket_row(&self, id: BucketId) -> DomainResult<Arc<BucketRow>> {
+        match self.buckets.get(&id.0) {
+            Some(row) => Ok(row),
+            None => self.buckets.read(&id.0).await?.ok_or_else(|| no_such_bucket(id)),
         }
     }
 
@@ -142,19 +142,20 @@ impl Control {
         }
         let permitted: Vec<(BucketId, Permissions)> =
             key.buckets.iter().filter(|(_, p)| p.value.any()).map(|(id, p)| (*id, p.value)).collect();
-        let read = |(id, permissions)| async move {
-            match self.bucket_row(id).await {
-                Ok(row) => Ok(Some((row, permissions))),
-                Err(DomainError::NoSuchBucket { .. }) => Ok(None),
-                Err(error) => Err(error),
-            }
+        let rows = if permitted.len() <= FAN_OUT {
+            all(permitted.iter().map(|(id, _)| self.buckets.read(&id.0)).collect()).await?
+        } else {
+            let listing = self.buckets.list(Freshness::Latest).await?;
+            permitted.iter().map(|(id, _)| listing.get(&id.0[..]).cloned()).collect()
         };
-        let rows = all(permitted.into_iter().map(read).collect()).await?;
         let mut out = Vec::new();
-        for (row, permissions) in rows.into_iter().flatten() {
-            let names = row.names().into_iter().chain(local.remove(&row.id).unwrap_or_default());
-            let BucketRow { id, created_ms, .. } = row;
-            out.extend(names.map(|name| BucketEntry { id, name, created_ms, permissions }));
+        for (row, (id, permissions)) in rows.into_iter().zip(permitted) {
+            let Some(row) = row else {
+                self.has_stale_grants.notify_one();
+                continue;
+            };
+            let names = row.names().into_iter().chain(local.remove(&id).unwrap_or_default());
+            out.extend(names.map(|name| BucketEntry { id, name, created_ms: row.created_ms, permissions }));
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
@@ -206,6 +207,7 @@ impl Control {
         let (id, index_shards) = self.choose_id_and_shards(new.index_shards);
         let row = BucketRow { created_ms: self.rows.env.wall_millis(), index_shards, ..empty_row(id) };
         self.rows.write_merge(&row).await?;
+        self.buckets.wrote(&id.0, None);
         if let Some((key, permissions)) = &new.allow {
             self.allow(row.id, key, *permissions).await?;
         }
@@ -251,7 +253,7 @@ impl Control {
         if let Err(error) = discard.await {
             tracing::warn!(bucket = %row.id, %error, "cannot clean up after a failed bucket creation; an empty bucket without a name remains");
         }
-        self.buckets.remove(&row.id);
+        self.buckets.wrote(&row.id.0, None);
     }
 
     /// Turns monotonic reads of a bucket on or off; other gateways follow when they refresh their cache. Two round trips.
@@ -274,7 +276,7 @@ impl Control {
         let mut row = self.bucket_row(id).await?;
         change(&mut row);
         self.rows.write_merge(&row).await?;
-        self.buckets.put(self.rows.env.now(), id, Arc::new(row.clone()));
+        self.buckets.wrote(&id.0, Some(row.clone()));
         Ok(row)
     }
 
@@ -288,15 +290,22 @@ impl Control {
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
         let placement = placement_hash_of(&control_partition_key(TableId::Bucket));
         self.rows.write_put(placement, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
-        self.buckets.remove(&row.id);
+        self.buckets.wrote(&row.id.0, None);
         self.discard_settings(row.id).await;
+        self.has_stale_grants.notify_one();
         Ok(())
     }
 
     /// All buckets that are not deleted.
     #[boxed]
     pub async fn list_buckets(&self) -> DomainResult<Vec<BucketRow>> {
-        self.control_rows::<BucketRow>().await
+        self.buckets.all_rows().await
+    }
+
+    /// As [`Control::list_buckets`], by id.
+    #[boxed]
+    pub async fn bucket_listing(&self, freshness: Freshness) -> DomainResult<ControlRows<BucketRow>> {
+        self.buckets.list(freshness).await
     }
 
     /// A bucket with its keys and counters.
@@ -304,8 +313,9 @@ impl Control {
     pub async fn bucket_info(&self, id: BucketId) -> DomainResult<BucketInfo> {
         let row = self.bucket_row(id).await?;
         let items = async { Ok(self.item_totals(id).await) };
-        let (keys, counters, items) = tokio::try_join!(self.list_keys(), self.counters(&row), items)?;
-        let keys = keys.into_iter().filter_map(|key| bucket_key(&key, id)).collect();
+        let (keys, counters, items) =
+            tokio::try_join!(self.key_listing(Freshness::Latest), self.counters(&row), items)?;
+        let keys = keys.values().filter_map(|key| bucket_key(key, id)).collect();
         Ok(BucketInfo { row, keys, counters, items })
     }
 
@@ -315,8 +325,9 @@ impl Control {
         let since = |key: &KeyRow| {
             key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
         };
-        let owners = self.list_keys().await?.into_iter().filter_map(|key| Some((since(&key)?, key)));
-        Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
+        let keys = self.key_listing(Freshness::Latest).await?;
+        let owners = keys.values().filter_map(|key| Some((since(key)?, key)));
+        Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| KeyRow::clone(key)))
     }
 
     #[boxed]

@@ -1,6 +1,8 @@
 //! A bucket's cached settings, with the values derived from them.
 
 use crate::access::Rules;
+use crate::control::Control;
+use crate::control::subscribers::Subscriber;
 use crate::control::types::VersioningMode;
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::schema::SettingsRow;
@@ -21,11 +23,25 @@ pub struct Settings {
     versioning: OnceLock<VersioningMode>,
     /// Cached, because most requests need it during a migration.
     origin: OnceLock<DomainResult<Option<Origin>>>,
+    /// Cached, because delivery goes through all buckets when one changes.
+    subscribers: OnceLock<DomainResult<Vec<Subscriber>>>,
 }
 
 impl From<SettingsRow> for Settings {
     fn from(row: SettingsRow) -> Self {
-        Self { row, rules: OnceLock::new(), versioning: OnceLock::new(), origin: OnceLock::new() }
+        Self {
+            row,
+            rules: OnceLock::new(),
+            versioning: OnceLock::new(),
+            origin: OnceLock::new(),
+            subscribers: OnceLock::new(),
+        }
+    }
+}
+
+impl std::borrow::Borrow<SettingsRow> for Settings {
+    fn borrow(&self) -> &SettingsRow {
+        &self.row
     }
 }
 
@@ -41,6 +57,11 @@ impl Settings {
         let origin =
             self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_detached)));
         origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
+    }
+
+    /// See [`Control::subscribers_of`].
+    pub fn subscribers(&self) -> DomainResult<&[Subscriber]> {
+        self.subscribers.get_or_init(|| Control::subscribers_of(&self.row)).as_deref().map_err(Clone::clone)
     }
 
     /// The time in microseconds below which imported versions get their ids. Zero if the bucket never had an origin.

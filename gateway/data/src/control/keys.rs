@@ -1,13 +1,14 @@
 //! Access keys: their cache and admin operations.
 //!
-//! A cached row is used for at most `control_max_age`. Rows in use are refreshed every second in the background ([`super::refresh`]), so a revocation
-//! takes effect in about a second. A cache miss or a denied request costs a quorum read: one round trip.
+//! A cached row is used for at most `control_max_age`. A row in use is read again when a node reports its change ([`super::refresh`]), so a revocation
+//! takes effect within a second. A cache miss or a denied request costs a quorum read: one round trip.
 //!
 //! A change is a quorum read and a quorum write with newer timestamps: two round trips. Concurrent changes of different fields, or of permissions on
 //! different buckets, all survive. For the same field, the last writer wins.
 
 use super::Control;
 use super::confirmations::Item;
+use super::table::{ControlRows, Freshness};
 use super::types::{KeyChange, NewKey};
 use crate::error::{DomainError, DomainResult};
 use crate::limits::MEMORY_WAIT;
@@ -25,7 +26,7 @@ impl Control {
     /// A live key that is neither expired nor paused by a security review, from the cache if possible; misses are never cached.
     #[boxed]
     pub async fn key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
-        let cached = || self.keys.get(self.rows.env.now(), id).filter(|row| self.is_valid(row));
+        let cached = || self.keys.get(id.0.as_bytes()).filter(|row| self.is_valid(row));
         if let Some(row) = cached() {
             return self.unless_paused(row).await;
         }
@@ -42,7 +43,7 @@ impl Control {
 
     /// As `key`, but always a quorum read.
     pub async fn key_fresh(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
-        let row = Arc::new(self.key_info(id).await?);
+        let row = self.read_key(id).await?;
         if self.is_valid(&row) { self.unless_paused(row).await } else { Err(Self::no_such_key(id)) }
     }
 
@@ -64,23 +65,23 @@ impl Control {
     #[tracing::instrument(level = "debug", name = "key get", skip_all)]
     #[boxed]
     pub async fn key_info(&self, id: &KeyId) -> DomainResult<KeyRow> {
-        let read_at = self.rows.env.now();
-        match self.control_row::<KeyRow>(id.0.as_bytes()).await? {
-            Some(row) if !row.deleted => {
-                self.keys.put(read_at, id.clone(), Arc::new(row.clone()));
-                Ok(row)
-            }
-            _ => {
-                self.keys.remove(id);
-                Err(Self::no_such_key(id))
-            }
-        }
+        Ok(KeyRow::clone(&*self.read_key(id).await?))
+    }
+
+    async fn read_key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
+        self.keys.read(id.0.as_bytes()).await?.ok_or_else(|| Self::no_such_key(id))
+    }
+
+    /// The keys that are not deleted, by id.
+    #[boxed]
+    pub async fn key_listing(&self, freshness: Freshness) -> DomainResult<ControlRows<KeyRow>> {
+        self.keys.list(freshness).await
     }
 
     /// All keys that are not deleted, in order of their ids.
     #[boxed]
     pub async fn list_keys(&self) -> DomainResult<Vec<KeyRow>> {
-        self.control_rows::<KeyRow>().await
+        self.keys.all_rows().await
     }
 
     #[boxed]
@@ -114,6 +115,7 @@ impl Control {
         };
         row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(&row).await?;
+        self.keys.wrote(row.id.0.as_bytes(), None);
         self.confirm_new(Item::Key(row.id.to_string())).await;
         Ok(row)
     }
@@ -124,11 +126,15 @@ impl Control {
         id: &KeyId,
         change: impl FnOnce(&mut KeyRow) + Send,
     ) -> DomainResult<KeyRow> {
-        let mut row = self.key_info(id).await?;
+        let before = self.read_key(id).await?;
+        let mut row = KeyRow::clone(&before);
         change(&mut row);
         row.validate().map_err(DomainError::invalid_argument)?;
-        self.rows.write_merge(&row).await?;
-        self.keys.put(self.rows.env.now(), id.clone(), Arc::new(row.clone()));
+        // Replicas merge the grants one by one, so those that are unchanged need not be sent.
+        let mut sent = row.clone();
+        sent.buckets.retain(|bucket, grant| before.buckets.get(bucket) != Some(grant));
+        self.rows.write_merge(&sent).await?;
+        self.keys.wrote(id.0.as_bytes(), Some(row.clone()).filter(KeyRow::is_live));
         Ok(row)
     }
 
@@ -168,8 +174,6 @@ impl Control {
     /// Deletes a key permanently. Its id cannot be reused.
     #[boxed]
     pub async fn delete_key(&self, id: &KeyId) -> DomainResult<()> {
-        self.change_key(id, |row| row.deleted = true).await?;
-        self.keys.remove(id);
-        Ok(())
+        self.change_key(id, |row| row.deleted = true).await.map(drop)
     }
 }

@@ -6,6 +6,7 @@ pub mod cached_settings;
 pub mod confirmations;
 pub(crate) mod encryption;
 mod feed;
+mod grants;
 mod keys;
 mod names;
 pub(crate) mod offline_reads;
@@ -17,6 +18,7 @@ mod shards;
 mod snapshots;
 pub(crate) mod storage_class;
 pub mod subscribers;
+pub mod table;
 mod targets;
 pub(crate) mod tokens;
 pub mod types;
@@ -25,17 +27,17 @@ pub(crate) mod usage;
 use crate::error::DomainResult;
 use crate::limits::{CONTROL_REFRESH, DomainConfig, KEY_LOOKUPS};
 use crate::rows::Rows;
-use crate::rows::read::Consistency;
 use cache::TtlCache;
 use hayloft_common::crdt::Lww;
-use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::{
-    AdminTokenRow, BucketRow, KeyId, KeyRow, ObjectMetadata, Row, control_partition_key,
+    AdminTokenRow, AliasRow, BucketRow, KeyRow, ObjectMetadata, Row, SettingsRow, control_partition_key,
 };
 use hayloft_common::watch;
 use std::sync::Arc;
+use table::{Table, live_row};
 use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
 use usage::Usages;
 
 /// Where a [`Control`] gets its records.
@@ -50,14 +52,14 @@ pub(crate) enum Source {
 pub struct Control {
     rows: Arc<Rows>,
     source: Source,
-    keys: TtlCache<KeyId, Arc<KeyRow>>,
+    keys: Table<KeyRow>,
     /// Admin tokens. They expire instead of being refreshed.
     tokens: TtlCache<String, Arc<AdminTokenRow>>,
-    names: TtlCache<String, BucketId>,
+    names: Table<AliasRow>,
     /// Parts of host names that name no bucket. Each has the number of buckets of the key that asked, so that a new grant causes a new lookup.
     unused_names: TtlCache<(String, usize), ()>,
-    buckets: TtlCache<BucketId, Arc<BucketRow>>,
-    settings: TtlCache<BucketId, Arc<cached_settings::Settings>>,
+    buckets: Table<BucketRow>,
+    settings: Table<SettingsRow, cached_settings::Settings>,
     usages: Usages,
     /// Limits concurrent lookups of uncached keys.
     lookups: Semaphore,
@@ -73,10 +75,20 @@ pub struct Control {
     review_state: confirmations::ReviewState,
     /// Whether this gateway knows that the cluster has had `COMPLIANCE` retention.
     pub has_compliance: watch::Sender<bool>,
+    /// Signals that some key may have rights on a deleted bucket.
+    has_stale_grants: Arc<Notify>,
+    /// Ends the background tasks.
+    stop: CancellationToken,
+}
+
+impl Drop for Control {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
 }
 
 impl Control {
-    /// Starts the task that keeps used records fresh. Records read without a quorum get a short TTL and no refresh, so that stale ones
+    /// Starts the tasks that keep used records fresh. Records read without a quorum get a short TTL and no refresh, so that stale ones
     /// expire soon after an outage.
     pub(crate) fn new(rows: Arc<Rows>, source: Source, config: &DomainConfig) -> Arc<Self> {
         let max_age = match source {
@@ -85,14 +97,13 @@ impl Control {
         };
         let cache = || (config.control_entries, max_age);
         let control = Arc::new(Self {
-            rows,
             source,
-            keys: TtlCache::new(cache()),
+            keys: Table::new(&rows, cache(), live_row),
             tokens: TtlCache::new((config.control_entries, CONTROL_REFRESH)),
-            names: TtlCache::new(cache()),
+            names: Table::new(&rows, cache(), live_row),
             unused_names: TtlCache::new(cache()),
-            buckets: TtlCache::new(cache()),
-            settings: TtlCache::new(cache()),
+            buckets: Table::new(&rows, cache(), live_row),
+            settings: Table::new(&rows, cache(), settings::stored_or_empty),
             usages: Usages::new(config.control_entries),
             lookups: Semaphore::new(KEY_LOOKUPS),
             index_shards: config.index_shards,
@@ -104,9 +115,12 @@ impl Control {
             target_changes: tokio::sync::Mutex::default(),
             review_state: confirmations::ReviewState::default(),
             has_compliance: watch::Sender::new(false),
+            has_stale_grants: Arc::default(),
+            stop: CancellationToken::new(),
+            rows,
         });
         if source == Source::Quorum {
-            control.start_refresh();
+            control.start_tasks(max_age);
         }
         control
     }
@@ -125,19 +139,5 @@ impl Control {
     /// Reads one row of a control table, which may be a tombstone. One round trip.
     async fn control_row<R: Row>(&self, sort_key: &[u8]) -> DomainResult<Option<R>> {
         self.rows.read(control_partition_key(R::TABLE), sort_key.to_vec()).await
-    }
-
-    /// All live rows of a control table.
-    async fn control_rows<R: Row>(&self) -> DomainResult<Vec<R>> {
-        let pk = control_partition_key(R::TABLE);
-        let (mut from, mut out) = (Vec::new(), Vec::new());
-        loop {
-            let (rows, next) = self.rows.read_range::<R>(Consistency::Plain, &pk, from, None, 1000).await?;
-            out.extend(rows.into_iter().filter(R::is_live));
-            match next {
-                Some(next) => from = next,
-                None => return Ok(out),
-            }
-        }
     }
 }

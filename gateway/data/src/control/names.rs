@@ -2,6 +2,7 @@
 
 use super::Control;
 use super::buckets::no_such_bucket;
+use super::table::{Freshness, Table};
 use crate::error::{DomainError, DomainResult};
 use crate::rows::compare_and_set::CasOutcome;
 use crate::store::row_bytes;
@@ -48,11 +49,11 @@ fn target_of(row: Option<&CasRow>) -> Option<BucketId> {
 impl Control {
     /// The bucket that a global name resolves to.
     pub(crate) async fn alias_target(&self, name: &str, fresh: bool) -> DomainResult<Option<BucketId>> {
-        let cached = if fresh { None } else { self.names.get(self.rows.env.now(), &name.to_owned()) };
-        match cached {
-            Some(id) => Ok(Some(id)),
-            None => Ok(self.read_alias(name).await?.and_then(|row| row.target.value)),
-        }
+        let row = match (!fresh).then(|| self.names.get(name.as_bytes())).flatten() {
+            None => self.names.read(name.as_bytes()).await?,
+            cached => cached,
+        };
+        Ok(row.and_then(|row| row.target.value))
     }
 
     /// The bucket of this name, if `key` has permissions on it. Unused names are cached too, because every write asks about its host name.
@@ -60,7 +61,7 @@ impl Control {
     pub async fn granted_bucket(&self, key: &KeyRow, name: &str) -> DomainResult<Option<BucketId>> {
         let (now, entry) = (self.rows.env.now(), (name.to_owned(), key.buckets.len()));
         let local = key.local_aliases.get(name).and_then(|alias| alias.value);
-        let id = match local.or_else(|| self.names.get(now, &entry.0)) {
+        let id = match local.or_else(|| self.names.get(name.as_bytes())?.target.value) {
             None if check_name(name).is_ok() && self.unused_names.get(now, &entry).is_none() => {
                 self.read_unused_name(entry).await?
             }
@@ -70,24 +71,14 @@ impl Control {
     }
 
     pub(super) async fn read_unused_name(&self, entry: (String, usize)) -> DomainResult<Option<BucketId>> {
-        let read_at = self.rows.env.now();
-        let id = self.alias_target(&entry.0, true).await?;
-        match id {
+        let (row, proof) = self.names.read_proved(entry.0.as_bytes()).await?;
+        match row {
             Some(_) => self.unused_names.remove(&entry),
-            None => self.unused_names.put(read_at, entry, ()),
+            None => {
+                self.unused_names.put_proved(proof, Table::<AliasRow>::topic(entry.0.as_bytes()), entry, ())
+            }
         }
-        Ok(id)
-    }
-
-    /// The alias row of a name, by quorum.
-    pub(crate) async fn read_alias(&self, name: &str) -> DomainResult<Option<AliasRow>> {
-        let read_at = self.rows.env.now();
-        let row: Option<AliasRow> = self.control_row(name.as_bytes()).await?;
-        match row.as_ref().and_then(|r| r.target.value) {
-            Some(id) => self.names.put(read_at, name.to_owned(), id),
-            None => self.names.remove(&name.to_owned()),
-        }
-        Ok(row)
+        Ok(row.and_then(|row| row.target.value))
     }
 
     /// Rejects a name that is invalid or taken.
@@ -120,7 +111,7 @@ impl Control {
             .rows
             .compare_and_set(read, expected_row, condition, |stamp| vec![row_bytes(&row(stamp))])
             .await;
-        self.names.remove(&name.to_owned());
+        self.names.wrote(name.as_bytes(), None);
         match outcome? {
             CasOutcome::Written => Ok(None),
             CasOutcome::Failed(row) => Ok(target_of(row.as_ref()).filter(|current| Some(*current) != target)),
@@ -160,8 +151,8 @@ impl Control {
     }
 
     async fn has_local_alias(&self, bucket: BucketId) -> DomainResult<bool> {
-        let keys = self.list_keys().await?;
-        Ok(keys.iter().any(|key| key.local_aliases.values().any(|alias| alias.value == Some(bucket))))
+        let keys = self.keys.list(Freshness::Latest).await?;
+        Ok(keys.values().any(|key| key.local_aliases.values().any(|alias| alias.value == Some(bucket))))
     }
 
     /// Frees a name, if it is still the bucket's.

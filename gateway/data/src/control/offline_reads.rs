@@ -34,8 +34,8 @@ impl Control {
 
     /// Whether the cache shows that offline reads are disabled for the bucket with this global alias. Makes no RPC.
     pub fn is_known_without_offline_reads(&self, name: &str) -> bool {
-        let now = self.rows.env.now();
-        let settings = self.names.peek_valid(now, name).and_then(|id| self.settings.peek_valid(now, &id));
+        let settings =
+            self.names.peek(name.as_bytes()).and_then(|row| self.settings.peek(&row.target.value?.0));
         settings.is_some_and(|settings| !settings.has_offline_reads())
     }
 

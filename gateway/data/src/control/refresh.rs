@@ -1,39 +1,46 @@
-//! Refreshes cached control records every second, so that changes through other gateways apply about a second later.
+//! Keeps the cached control records fresh, so that a change through another gateway applies within about a second.
 
 use super::Control;
 use crate::limits::{CONTROL_REFRESH, CONTROL_REFRESH_BATCH};
+use futures::FutureExt as _;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
-/// Records unused for this long are not refreshed, because each costs a cross-site call per second.
-const ACTIVE_WINDOW: Duration = Duration::from_secs(30);
+/// How often per `control_max_age` the nodes confirm that nothing has changed.
+const HEARTBEATS: u32 = 3;
 
 impl Control {
-    /// Starts the refresh task. It ends with the gateway.
-    pub(crate) fn start_refresh(self: &Arc<Self>) {
-        let weak = Arc::downgrade(self);
-        self.rows.env.spawn("control refresh", async move {
+    /// Starts the background tasks. They end with the gateway.
+    pub(super) fn start_tasks(self: &Arc<Self>, max_age: Duration) {
+        let (weak, changes) = (Arc::downgrade(self), self.rows.changes.clone());
+        self.spawn("control refresh", async move {
             loop {
-                tokio::time::sleep(CONTROL_REFRESH).await;
+                let _ = timeout(CONTROL_REFRESH, changes.control_changed()).await;
                 let Some(control) = weak.upgrade() else { return };
                 control.refresh().await;
             }
         });
+        let changes = self.rows.changes.clone();
+        self.spawn("follow changes", async move { changes.run(max_age / HEARTBEATS).await });
+        self.spawn("remove grants", super::grants::run(Arc::downgrade(self), self.has_stale_grants.clone()));
+    }
+
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.rows.env.spawn(name, self.stop.clone().run_until_cancelled_owned(task).map(drop));
     }
 
     async fn refresh(&self) {
-        let now = self.rows.env.now();
-        let min_age = CONTROL_REFRESH / 2;
-        // Errors are ignored: an entry that cannot be read stays cached until it expires. Each read evicts its entry if the record
-        // was deleted.
-        let keys = self.keys.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
-        join_all(keys.iter().map(|id| self.key_info(id))).await;
-        let names = self.names.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
-        join_all(names.iter().map(|name| self.read_alias(name))).await;
-        let unused = self.unused_names.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
-        join_all(unused.into_iter().map(|entry| self.read_unused_name(entry))).await;
-        let buckets = self.buckets.to_refresh(now, min_age, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
-        join_all(buckets.iter().map(|id| self.bucket_row(*id))).await;
+        let unused =
+            self.unused_names.to_refresh(self.rows.env.now(), CONTROL_REFRESH / 2, CONTROL_REFRESH_BATCH);
+        let unused = join_all(unused.into_iter().map(|entry| self.read_unused_name(entry)));
+        futures::join!(
+            self.keys.refresh(),
+            self.names.refresh(),
+            self.buckets.refresh(),
+            self.settings.refresh(),
+            unused
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
-//! Settings are read and cached together with the bucket's row. API calls that return a setting bypass the cache and read from a quorum.
+//! Settings are read together with the bucket's row, and cached. API calls that return a setting bypass the cache and read from a quorum.
 //!
 //! Writes from every API are validated here. A value is rejected if a cluster member's release is too old to support it. It is
 //! also rejected if it names a target that the bucket may not use, or selects the coded storage class while erasure coding is off.
@@ -9,6 +9,7 @@ use super::Control;
 use super::cached_settings::Settings;
 use super::confirmations::Item;
 use super::subscribers::SubscriberKind;
+use super::table::{ControlRows, Freshness};
 use super::types::{Bucket, VersioningMode};
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::boxed;
@@ -27,11 +28,18 @@ fn is_empty_notification(number: u16, json: &[u8]) -> bool {
     number == Notification::NUMBER && serde_json::from_slice::<Notification>(json).is_ok_and(|n| n.is_empty())
 }
 
+/// A bucket without a row has no settings, which is worth caching too.
+pub(super) fn stored_or_empty(sort_key: &[u8], row: Option<SettingsRow>) -> Option<SettingsRow> {
+    row.or_else(|| {
+        Some(SettingsRow { bucket: BucketId(sort_key.try_into().ok()?), ..SettingsRow::default() })
+    })
+}
+
 impl Control {
     /// The settings in force, from the cache if possible.
     #[boxed]
     pub async fn settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
-        match self.settings.get(self.rows.env.now(), &bucket) {
+        match self.settings.get(&bucket.0) {
             Some(settings) => Ok(settings),
             None => self.read_settings(bucket).await,
         }
@@ -46,16 +54,18 @@ impl Control {
     /// Reads the settings from a quorum. One round trip.
     #[boxed]
     pub async fn read_settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
-        let read_at = self.rows.env.now();
-        let row = self.control_row(&bucket.0).await?;
-        let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
-        let settings = match self.settings.peek(&bucket) {
-            // The row is unchanged, so reuse the cached entry and the values already parsed from it.
-            Some(current) if current.row == row => current,
-            _ => Arc::new(Settings::from(row)),
-        };
-        self.settings.put(read_at, bucket, settings.clone());
-        Ok(settings)
+        let empty = || Arc::new(Settings::from(SettingsRow { bucket, ..SettingsRow::default() }));
+        Ok(self.settings.read(&bucket.0).await?.unwrap_or_else(empty))
+    }
+
+    /// The settings for a job that polls them: from the cache only while nodes report changes, because using it would otherwise cost a
+    /// read each second.
+    pub async fn reported_settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
+        if self.rows.changes.is_available() {
+            self.settings(bucket).await
+        } else {
+            self.read_settings(bucket).await
+        }
     }
 
     /// One setting, if it is set. One round trip.
@@ -66,7 +76,13 @@ impl Control {
     /// The settings of all buckets that have some.
     #[boxed]
     pub async fn all_settings(&self) -> DomainResult<Vec<SettingsRow>> {
-        self.control_rows::<SettingsRow>().await
+        self.settings.all_rows().await
+    }
+
+    /// As [`Control::all_settings`], by bucket id.
+    #[boxed]
+    pub async fn settings_listing(&self, freshness: Freshness) -> DomainResult<ControlRows<Settings>> {
+        self.settings.list(freshness).await
     }
 
     /// Fails, naming the members to upgrade, unless a capability may be used now.
@@ -137,7 +153,7 @@ impl Control {
             self.subscribe(kind, &current, &mut next).await?;
         }
         self.rows.write_merge(&next.row).await?;
-        self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
+        self.settings.wrote(&bucket.0, Some(next));
         // After a gateway's removal, `hayloft review` lists the settings that it could have altered. A new setting needs no review, but an update
         // does, because the client may have written the altered rules back.
         match (number, current.row.document(number)) {
@@ -181,6 +197,6 @@ impl Control {
         if let Err(error) = discard.await {
             tracing::warn!(%bucket, %error, "cannot delete the settings of a deleted bucket; they remain stored");
         }
-        self.settings.remove(&bucket);
+        self.settings.wrote(&bucket.0, None);
     }
 }

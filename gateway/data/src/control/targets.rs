@@ -25,7 +25,11 @@ impl Control {
     /// All targets, read by quorum. One round trip.
     #[boxed]
     pub async fn targets(&self) -> Result<Targets, DomainError> {
-        let targets = decode(&self.read_settings(Targets::BUCKET).await?.row)?;
+        self.targets_in(&self.read_settings(Targets::BUCKET).await?.row)
+    }
+
+    fn targets_in(&self, row: &SettingsRow) -> Result<Targets, DomainError> {
+        let targets = decode(row)?;
         self.last_targets.lock().clone_from(&targets);
         Ok(targets)
     }
@@ -35,6 +39,14 @@ impl Control {
     pub async fn active_targets(&self) -> Result<Targets, DomainError> {
         let targets = self.targets().await?;
         self.unfinished_review().await?; // Refreshes the cached confirmations that `without_paused` uses.
+        Ok(self.without_paused(targets))
+    }
+
+    /// As [`Control::active_targets`], from [`Control::reported_settings`].
+    #[boxed]
+    pub async fn reported_targets(&self) -> Result<Targets, DomainError> {
+        let targets = self.targets_in(&self.reported_settings(Targets::BUCKET).await?.row)?;
+        self.unfinished_review().await?;
         Ok(self.without_paused(targets))
     }
 

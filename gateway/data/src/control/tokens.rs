@@ -36,14 +36,14 @@ pub struct TokenChange {
 impl Control {
     #[boxed]
     pub async fn list_admin_tokens(&self) -> DomainResult<Vec<AdminTokenRow>> {
-        self.control_rows::<AdminTokenRow>().await
+        Ok(self.rows.read_control_table().await?.0)
     }
 
     /// A token by its id, if it was not deleted; it may have expired.
     #[boxed]
     pub async fn admin_token(&self, id: &str) -> DomainResult<Option<Arc<AdminTokenRow>>> {
         let read_at = self.rows.env.now();
-        if let Some(row) = self.tokens.get(read_at, &id.to_owned()) {
+        if let Some(row) = self.tokens.get(read_at, id) {
             return Ok(Some(row));
         }
         let row: Option<AdminTokenRow> = self.control_row(id.as_bytes()).await?;

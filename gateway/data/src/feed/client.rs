@@ -2,6 +2,7 @@
 
 use super::dates::TimestampAllocator;
 use crate::error::DomainError;
+use crate::invalidation::Tracker;
 use crate::store::feed::Pages;
 use crate::store::{Store, row_bytes};
 use hayloft_common::boxed;
@@ -26,6 +27,7 @@ const FENCE_DELAY: Duration = Duration::from_secs(1);
 pub struct Feed {
     pub(super) env: Env,
     pub(super) store: Arc<dyn Store>,
+    pub(super) changes: Arc<Tracker>,
     pub(super) planted: PlantedBugs,
     /// A timestamp allocator for each shard whose feed was open at this gateway's last write.
     pub(super) dates: Mutex<BTreeMap<Shard, TimestampAllocator>>,
@@ -70,9 +72,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<FeedRow, DomainError> {
 }
 
 impl Feed {
-    pub(crate) fn new(env: Env, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
+    pub(crate) fn new(env: Env, store: Arc<dyn Store>, changes: Arc<Tracker>, planted: PlantedBugs) -> Self {
         let (dates, trimmed, fence_delay) = (Mutex::default(), Mutex::default(), Mutex::new(FENCE_DELAY));
-        Self { env, store, planted, dates, trimmed, fence_delay, holder: OnceLock::new() }
+        Self { env, store, changes, planted, dates, trimmed, fence_delay, holder: OnceLock::new() }
     }
 
     /// For tests: a shorter delay makes more events arrive behind the fence.

@@ -8,6 +8,7 @@
 use super::client::{Feed, merged_watermarks, read_object};
 use super::page::{self, Merged};
 use crate::error::DomainError;
+use crate::invalidation::Mark;
 use crate::store::feed::{Wake, Watch};
 use hayloft_common::boxed;
 use hayloft_common::hash::Hash;
@@ -125,6 +126,8 @@ pub struct Reader {
     is_blocked: bool,
     /// When the last read began. `None` if the next one need not wait.
     read_at: Option<Duration>,
+    /// Taken before the last read.
+    mark: Option<Mark>,
     watch: Box<dyn Watch>,
 }
 
@@ -147,6 +150,7 @@ impl Reader {
             backoff: Backoff::default(),
             is_blocked: false,
             read_at: None,
+            mark: None,
             watch,
         }
     }
@@ -171,7 +175,11 @@ impl Reader {
             }
             match self.watch.wait(Stamp { micros: self.cursor.date, writer: u64::MAX }).await {
                 Wake::Changed(newest) => self.observed.record(self.feed.env.now(), newest.micros),
-                Wake::Quiet => {}
+                Wake::Quiet => {
+                    if let Some(mark) = self.mark.as_ref().filter(|mark| mark.is_unchanged()) {
+                        return mark.changed().await;
+                    }
+                }
                 Wake::Unknown => break,
             }
         }
@@ -192,6 +200,7 @@ impl Reader {
     async fn read(&mut self) -> Result<Option<Batch>, DomainError> {
         let began = self.feed.env.now();
         let request = self.request(began);
+        let mark = self.feed.changes.mark_feeds([self.shard]);
         let pages = self.feed.store.feeds().read_events(request.clone()).await?;
         let (marks, newest) = merged_watermarks(&pages);
         self.marks = self.marks.merged(marks);
@@ -210,7 +219,7 @@ impl Reader {
         if end > self.cursor.date && end > newest && end <= self.observed.newest() {
             self.backoff.record_unseen(began);
         }
-        self.is_blocked = is_blocked;
+        (self.is_blocked, self.mark) = (is_blocked, Some(mark));
         let has_backlog =
             !is_blocked && end < self.marks.fence && (end > request.after || end == request.raise.fence);
         self.read_at = (!has_backlog).then_some(began);

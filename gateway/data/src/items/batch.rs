@@ -3,19 +3,18 @@
 //! No batch is atomic. Single-item searches in one partition key are sent together.
 
 use super::Items;
-use super::claimed::{Claimed, cost, cost_of};
+use super::claimed::Claimed;
 use super::error::{ItemError, ItemResult, check_key};
+use super::fan_out::FanOut;
 use super::single::with_batch_size;
 use super::types::{K2vDelete, K2vSearch};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_READ_BATCH, MAX_K2V_RESPONSE};
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use crate::limits::K2V_READ_BATCH;
 use hayloft_common::boxed;
 use hayloft_common::k2v::{Item, KeyRange};
 use hayloft_proto::quorum::k2v::{IndexPage, IndexQuery, Insert, RangePage, RangeQuery, insert_of};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn invalid(reason: &str) -> ItemError {
     DomainError::invalid_argument(reason).into()
@@ -85,101 +84,24 @@ impl Items {
     ) -> ItemResult<Claimed<Vec<RangePage>>> {
         self.check_count(searches.len())?;
         searches.iter().try_for_each(K2vSearch::check)?;
-        let mut pages: Vec<RangePage> = vec![RangePage::default(); searches.len()];
-        let response_bytes = AtomicUsize::new(0);
         let (singles, ranges): (Vec<usize>, Vec<usize>) =
             (0..searches.len()).partition(|index| searches[*index].single_item);
-        self.read_singles(bucket, searches, &singles, &response_bytes, &mut pages).await?;
-        let reads: Vec<_> = ranges
-            .into_iter()
-            .map(|index| self.search(bucket, &searches[index], index, &response_bytes))
-            .collect();
-        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
-        for (index, page) in read {
-            pages[index] = page;
-        }
-        let cost = response_bytes.into_inner();
-        self.claim_response(pages, cost).await
-    }
-
-    /// Runs single-item searches, with one read per [`K2V_READ_BATCH`] items of a partition key.
-    async fn read_singles(
-        &self,
-        bucket: &Bucket,
-        searches: &[K2vSearch],
-        singles: &[usize],
-        response_bytes: &AtomicUsize,
-        pages: &mut [RangePage],
-    ) -> ItemResult<()> {
         let mut by_key: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for index in singles {
-            by_key.entry(&searches[*index].partition_key).or_default().push(*index);
+            by_key.entry(&searches[index].partition_key).or_default().push(index);
         }
-        let groups: Vec<(&str, &[usize])> = by_key
-            .iter()
-            .flat_map(|(key, all)| all.chunks(K2V_READ_BATCH).map(|chunk| (*key, chunk)))
-            .collect();
-        let reads: Vec<_> = groups
-            .into_iter()
-            .map(|(partition_key, group)| async move {
-                if response_bytes.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE {
-                    return Ok::<_, ItemError>((group, None));
-                }
-                let keys: Vec<String> =
-                    group.iter().map(|index| searches[*index].start.clone().unwrap_or_default()).collect();
-                let monotonic = bucket.row.monotonic_reads.value;
-                let found = self.store().read(bucket.id(), partition_key, &keys, monotonic).await?;
-                let found: Vec<(String, Option<Item>)> = keys.into_iter().zip(found).collect();
-                let cost = found.iter().filter_map(|(key, item)| Some(cost(key, item.as_ref()?))).sum();
-                response_bytes.fetch_add(cost, Ordering::Relaxed);
-                Ok((group, Some(found)))
-            })
-            .collect();
-        let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGE_CONCURRENCY).try_collect().await?;
-        for (group, found) in read {
-            let found = found.unwrap_or_default();
-            // Searches that did not fit in the response are truncated.
-            for index in &group[found.len()..] {
-                pages[*index].next.clone_from(&searches[*index].start);
-            }
-            for (index, (key, item)) in group.iter().zip(found) {
-                let item = item.filter(|item| searches[*index].matches(item));
-                pages[*index].items.extend(item.map(|item| (key, item)));
-            }
+        let groups = by_key.values().flat_map(|singles| singles.chunks(K2V_READ_BATCH));
+        let groups: Vec<&[usize]> = groups.chain(ranges.chunks(1)).collect();
+        let fan_out = self.fan_out(bucket, groups.len()).for_response();
+        let reads = groups.iter().map(|group| read_group(&fan_out, searches, group)).collect();
+        let mut pages: Vec<RangePage> = vec![RangePage::default(); searches.len()];
+        for (index, page) in groups.concat().into_iter().zip(fan_out.all(reads).await?.into_iter().flatten())
+        {
+            pages[index] = page;
         }
-        Ok(())
-    }
-
-    /// Runs the range search at `index` in the batch.
-    async fn search(
-        &self,
-        bucket: &Bucket,
-        search: &K2vSearch,
-        index: usize,
-        response_bytes: &AtomicUsize,
-    ) -> ItemResult<(usize, RangePage)> {
-        let (prefix, start, end) = (search.prefix.as_deref(), search.start.as_deref(), search.end.as_deref());
-        // The range is empty if `end` is on the wrong side of `start`.
-        let Ok(range) = KeyRange::new(prefix, start, end, search.reverse) else {
-            return Ok((index, RangePage::default()));
-        };
-        let full = response_bytes.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
-        if full && !search.reverse {
-            return Ok((index, RangePage { items: Vec::new(), next: Some(search.start_key()) }));
-        }
-        // A reverse search may have no start key, so one item is read to find the continuation key.
-        let limit = if full { Some(1) } else { search.limit };
-        let query = RangeQuery {
-            partition_key: search.partition_key.clone(),
-            range,
-            limit,
-            conflicts_only: search.conflicts_only,
-            tombstones: search.tombstones,
-        };
-        let monotonic = bucket.row.monotonic_reads.value;
-        let page = self.store().range(bucket.id(), &query, monotonic).await?;
-        response_bytes.fetch_add(cost_of(&page.items), Ordering::Relaxed);
-        Ok((index, page))
+        let cost = fan_out.response_bytes();
+        drop(fan_out);
+        self.claim_response(pages, cost).await
     }
 
     /// Deletes the ranges, and returns the item count of each. Two round trips, and more for ranges of several pages.
@@ -190,12 +112,13 @@ impl Items {
         for delete in deletes {
             as_search(delete).check()?;
         }
-        let ranges: Vec<_> = deletes.iter().map(|delete| self.delete_range(bucket, delete)).collect();
-        let deleted: ItemResult<_> = stream::iter(ranges).buffered(K2V_RANGE_CONCURRENCY).try_collect().await;
+        let fan_out = self.fan_out(bucket, deletes.len());
+        let deleted =
+            fan_out.all(deletes.iter().map(|delete| self.delete_range(&fan_out, delete)).collect()).await;
         deleted.map_err(|error| if deletes.len() > 1 { error.after_effect() } else { error })
     }
 
-    async fn delete_range(&self, bucket: &Bucket, delete: &K2vDelete) -> ItemResult<u64> {
+    async fn delete_range(&self, fan_out: &FanOut<'_>, delete: &K2vDelete) -> ItemResult<u64> {
         let search = as_search(delete);
         let (prefix, start, end) = (search.prefix.as_deref(), search.start.as_deref(), search.end.as_deref());
         let range = match start.filter(|_| search.single_item) {
@@ -210,16 +133,17 @@ impl Items {
             conflicts_only: false,
             tombstones: false,
         };
-        let (monotonic, mut deleted) = (bucket.row.monotonic_reads.value, 0);
+        let mut deleted = 0;
         loop {
-            let page = self.store().range(bucket.id(), &query, monotonic).await?;
+            let page = fan_out.range(&query).await?.unwrap_or_default();
             let tombstone =
                 |(key, item): &(String, Item)| insert_of(&delete.partition_key, key, item.context(), None);
             let inserts: Vec<Insert> = page.items.iter().map(tombstone).collect();
             drop(page.items);
             if !inserts.is_empty() {
                 let total = inserts.len();
-                let written = self.store().insert(bucket.id(), inserts).await.map_err(with_batch_size(total));
+                let written =
+                    self.store().insert(fan_out.bucket, inserts).await.map_err(with_batch_size(total));
                 written.map_err(|error| if deleted > 0 { error.after_effect() } else { error })?;
                 deleted += total as u64;
             }
@@ -247,6 +171,47 @@ impl Items {
         let Ok(range) = KeyRange::new(prefix, start, end, reverse) else { return Ok(IndexPage::default()) };
         Ok(self.store().index(bucket.id(), &IndexQuery { range, limit }).await?)
     }
+}
+
+/// Runs one range search, or single-item searches of one partition key. Returns a page for each index in `group`.
+async fn read_group(
+    fan_out: &FanOut<'_>,
+    searches: &[K2vSearch],
+    group: &[usize],
+) -> ItemResult<Vec<RangePage>> {
+    let group: Vec<&K2vSearch> = group.iter().map(|index| &searches[*index]).collect();
+    let Some(first) = group.first() else { return Ok(Vec::new()) };
+    if !first.single_item {
+        return Ok(vec![read_range(fan_out, first).await?]);
+    }
+    let keys: Vec<String> = group.iter().map(|search| search.start_key()).collect();
+    let mut found = fan_out.read(&first.partition_key, &keys).await?.into_iter();
+    let page = |(search, key): (&K2vSearch, String)| match found.next() {
+        Some(item) => RangePage {
+            items: item.filter(|item| search.matches(item)).map(|item| (key, item)).into_iter().collect(),
+            next: None,
+        },
+        // The search did not fit in the response.
+        None => RangePage { items: Vec::new(), next: Some(key) },
+    };
+    Ok(group.into_iter().zip(keys).map(page).collect())
+}
+
+async fn read_range(fan_out: &FanOut<'_>, search: &K2vSearch) -> ItemResult<RangePage> {
+    let (prefix, start, end) = (search.prefix.as_deref(), search.start.as_deref(), search.end.as_deref());
+    // The range is empty if `end` is on the wrong side of `start`.
+    let Ok(range) = KeyRange::new(prefix, start, end, search.reverse) else {
+        return Ok(RangePage::default());
+    };
+    let query = RangeQuery {
+        partition_key: search.partition_key.clone(),
+        range,
+        limit: search.limit,
+        conflicts_only: search.conflicts_only,
+        tombstones: search.tombstones,
+    };
+    let unread = || RangePage { items: Vec::new(), next: Some(search.start_key()) };
+    Ok(fan_out.range(&query).await?.unwrap_or_else(unread))
 }
 
 fn as_search(delete: &K2vDelete) -> K2vSearch {

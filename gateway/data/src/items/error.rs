@@ -62,9 +62,10 @@ impl From<K2vError> for ItemError {
             K2vError::Refused(items) => Self::Refused { total: items.len(), items },
             K2vError::Marker(error) => Self::Marker(error),
             K2vError::RangeTooLarge { max } => Self::RangeTooLarge { max },
-            error @ (K2vError::Unavailable(_) | K2vError::Damaged(_) | K2vError::TooManyPolls) => {
-                Self::Domain(error.into())
-            }
+            error @ (K2vError::Unavailable(_)
+            | K2vError::Damaged(_)
+            | K2vError::TooManyPolls
+            | K2vError::OverLimit) => Self::Domain(error.into()),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Quota checks: how much K2V writes add to a bucket's usage.
 
 use super::Items;
+use super::fan_out::FanOut;
 use crate::control::types::Bucket;
 use crate::control::usage::{Admitted, UsageCounts, minus, plus};
 use crate::error::{DomainError, DomainResult};
-use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_READ_BATCH};
+use crate::limits::K2V_READ_BATCH;
 use futures::FutureExt as _;
-use futures::stream::{self, StreamExt as _};
 use hayloft_common::k2v::{Item, WriterId};
 use hayloft_proto::quorum::k2v::Insert;
 use std::collections::BTreeMap;
@@ -49,22 +49,20 @@ impl Items {
         }
         let written: Vec<ItemWrites<'_>> = written.into_iter().collect();
         let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_READ_BATCH));
-        let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
-        let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGE_CONCURRENCY);
-        let mut sum = [0; 3];
-        while let Some(usage_delta) = reads.next().await {
-            sum = plus(sum, usage_delta?);
-        }
-        Ok(sum)
+        let groups: Vec<_> = groups.collect();
+        let fan_out = self.fan_out(bucket, groups.len()).without_monotonic_reads();
+        let deltas =
+            fan_out.all(groups.into_iter().map(|group| Self::group_growth(&fan_out, group)).collect());
+        Ok(deltas.await?.into_iter().fold([0; 3], plus))
     }
 
     /// The growth of some items of one partition key.
-    async fn group_growth(&self, bucket: &Bucket, group: &[ItemWrites<'_>]) -> DomainResult<UsageCounts> {
+    async fn group_growth(fan_out: &FanOut<'_>, group: &[ItemWrites<'_>]) -> DomainResult<UsageCounts> {
         let partition_key = group.first().map_or("", |((partition_key, _), _)| partition_key);
         let keys: Vec<String> = group.iter().map(|((_, sort_key), _)| (*sort_key).to_owned()).collect();
         let (mut sum, mut done) = ([0; 3], 0);
         while done < keys.len() {
-            let found = self.store().read(bucket.id(), partition_key, &keys[done..], false).await?;
+            let found = fan_out.read(partition_key, &keys[done..]).await?;
             if found.is_empty() {
                 return Err(DomainError::Internal("a batch read returned no items".into()));
             }

@@ -9,6 +9,7 @@
 mod batch;
 pub(crate) mod claimed;
 pub(crate) mod error;
+mod fan_out;
 mod growth;
 pub mod poll;
 mod shared;

@@ -12,14 +12,12 @@ use super::{Objects, change};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainResult;
 use crate::feed::{Change, Shard};
-use crate::limits::FAN_OUT;
 use crate::rows::compare_and_set::PlainWrite;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Condition;
 use crate::rows::read::Consistency;
 use crate::store::row_bytes;
 use futures::future::join_all;
-use futures::stream::{self, StreamExt as _};
 use hayloft_common::boxed;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
@@ -229,10 +227,10 @@ impl Objects {
                 && !matches!(deletion.version, Some(VersionName::Id(_)))
         };
         let mut shards: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
-        let mut by_key: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+        let mut entries: Vec<Entry<'_>> = Vec::new();
         for (n, deletion) in deletions.iter().enumerate() {
             if !is_plain(deletion) {
-                by_key.entry(&deletion.key).or_default().push((n, deletion));
+                entries.push((n, deletion));
             } else if check_key(&deletion.key).is_ok() {
                 shards.entry(bucket.shard_of(&deletion.key)).or_default().insert(&deletion.key);
             }
@@ -241,11 +239,8 @@ impl Objects {
             let keys: Vec<&str> = keys.into_iter().collect();
             (shard, self.delete_keys(bucket, shard, &keys).await)
         });
-        let per_key: Vec<_> =
-            by_key.into_iter().map(|(key, entries)| self.remove_key_entries(bucket, key, entries)).collect();
-        let per_key = stream::iter(per_key).buffer_unordered(FAN_OUT).concat();
-        let (plain, per_key) = tokio::join!(join_all(calls), per_key);
-        let mut per_key: BTreeMap<_, _> = per_key.into_iter().collect();
+        let (plain, mut per_key) =
+            tokio::join!(join_all(calls), self.remove_entries(bucket, entries, VersionKind::Any));
         let plain: BTreeMap<u16, DomainResult<()>> = plain.into_iter().collect();
         let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
             let result = per_key.remove(&n).unwrap_or_else(|| {

@@ -1,22 +1,28 @@
-//! Executes the entries of one DeleteObjects request that name the same key.
+//! Executes the entries of a DeleteObjects request, or of a lifecycle rule, that depend on the state of their key.
 //!
-//! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
+//! Every change of a key is a conditional write of the object's row, so concurrent entries of one key would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
 
 use super::row::{check_key, shard_of};
+use super::types::VersionKind;
 use super::types::{Deleted, Deletion, VersionName};
 use super::version::{created_at, is_named};
 use super::versioned_write::{lock_row, new_version_row, unchanged_row};
 use super::{Objects, change};
 use crate::control::types::Bucket;
 use crate::error::{DomainError, DomainResult};
-use crate::rows::all;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::store::row_bytes;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::boxed;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
+use std::collections::BTreeMap;
 use std::iter;
 
 /// The maximum number of versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
-const VERSIONS_PER_WRITE: usize = 32;
+const VERSIONS_PER_WRITE: usize = 128;
+/// The maximum size of those rows, which must fit in one message.
+const BYTES_PER_WRITE: usize = 8 << 20;
 
 /// A deletion and its position in the request.
 pub(super) type Entry<'a> = (usize, &'a Deletion);
@@ -57,12 +63,45 @@ impl Plan for RemoveNoncurrent<'_> {
 }
 
 impl Objects {
-    /// Runs the deletions of one key. Returns the result of each with its position.
-    pub(super) async fn remove_key_entries(
+    /// Runs deletions, those of different keys concurrently. A version is deleted only if it is of the kind `required_kind`. Returns the
+    /// result of each with its position.
+    pub(super) async fn remove_entries(
+        &self,
+        bucket: &Bucket,
+        entries: Vec<Entry<'_>>,
+        required_kind: VersionKind,
+    ) -> BTreeMap<usize, DomainResult<Deleted>> {
+        let mut by_key: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+        for entry in entries {
+            by_key.entry(&entry.1.key).or_default().push(entry);
+        }
+        let (width, _permit) = self.rows.widen(by_key.len());
+        let mut per_key = Vec::new();
+        for (key, entries) in by_key {
+            per_key.push(self.remove_key_entries(bucket, key, entries, required_kind));
+        }
+        stream::iter(per_key).buffer_unordered(width).concat().await.into_iter().collect()
+    }
+
+    #[boxed]
+    async fn remove_entry(
+        &self,
+        bucket: &Bucket,
+        entry: &Deletion,
+        required_kind: VersionKind,
+    ) -> DomainResult<Deleted> {
+        match entry.version.filter(|_| required_kind != VersionKind::Any) {
+            Some(name) => self.remove_version(bucket, name, entry, required_kind).await,
+            None => self.remove(bucket, entry.clone()).await,
+        }
+    }
+
+    async fn remove_key_entries(
         &self,
         bucket: &Bucket,
         key: &str,
         mut entries: Vec<Entry<'_>>,
+        required_kind: VersionKind,
     ) -> Vec<(usize, DomainResult<Deleted>)> {
         // An entry without a version acts on whatever is current, so the order of the request matters.
         let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
@@ -75,7 +114,8 @@ impl Objects {
         }
         let mut results = Vec::with_capacity(entries.len());
         for chunk in entries.chunks(VERSIONS_PER_WRITE) {
-            let unconditional = chunk.iter().filter(|(_, entry)| may_reorder && entry.condition.is_none());
+            let may_batch = may_reorder && required_kind != VersionKind::DeleteMarker;
+            let unconditional = chunk.iter().filter(|(_, entry)| may_batch && entry.condition.is_none());
             let mut names: Vec<VersionName> = unconditional.filter_map(|(_, entry)| entry.version).collect();
             // Leave the `null` version out of the batch, because it may have no row of its own.
             names.retain(|name| *name != VersionName::Null);
@@ -87,7 +127,7 @@ impl Objects {
                     (None, _) | (_, Err(DomainError::Contention)) => None,
                     // The batched write may have taken effect, so a failed retry is reported as an unknown outcome.
                     (Some(_), Err(DomainError::AmbiguousConflict)) => Some(
-                        Box::pin(self.remove(bucket, (*entry).clone()))
+                        self.remove_entry(bucket, entry, required_kind)
                             .await
                             .or(Err(DomainError::AmbiguousConflict)),
                     ),
@@ -100,7 +140,7 @@ impl Objects {
                 };
                 let result = match done {
                     Some(result) => result,
-                    None => self.remove(bucket, (*entry).clone()).await,
+                    None => self.remove_entry(bucket, entry, required_kind).await,
                 };
                 results.push((*position, result));
             }
@@ -140,9 +180,16 @@ impl Objects {
     ) -> DomainResult<Vec<ObjectRow>> {
         let current = write.row();
         let reads = names.iter().map(|name| self.read_version_row(bucket, key, *name, current));
-        let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
+        let (stored, snapshots) =
+            futures::join!(self.rows.all_wide(reads.collect()), self.control.read_snapshots(bucket.id()));
+        let mut bytes = 0;
+        let fits = |row: &ObjectRow| {
+            bytes += row_bytes(row).bytes.len();
+            bytes <= BYTES_PER_WRITE
+        };
+        let mut stored: Vec<ObjectRow> = stored?.into_iter().flatten().take_while(fits).collect();
         write.restore_on_abort(stored.clone());
-        if !self.control.read_snapshots(bucket.id()).await?.snapshots.is_empty() {
+        if !snapshots?.snapshots.is_empty() {
             return Ok(Vec::new());
         }
         let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {

@@ -80,8 +80,9 @@ impl Objects {
             let add_marker = |entry: VersionEntry| async move {
                 self.add_delete_marker(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
             };
+            let (width, _permit) = self.rows.widen(entries.len().min(concurrency));
             let results = stream::iter(entries.into_iter().map(add_marker))
-                .buffered(concurrency)
+                .buffered(width.min(concurrency))
                 .try_collect::<Vec<_>>()
                 .await?;
             return Ok(results.into_iter().filter(|deleted| deleted.marker.is_some()).count() as u64);
@@ -141,6 +142,19 @@ impl Objects {
     ) -> Result<(), DomainError> {
         let deletion = Deletion { key: key.to_owned(), version: Some(name), ..Deletion::default() };
         self.remove_version(bucket, name, &deletion, required_kind).await.map(drop)
+    }
+
+    /// As [`Objects::expire_version`], in the batches of DeleteObjects. Returns the result of each.
+    #[boxed]
+    pub async fn expire_versions(
+        &self,
+        bucket: &Bucket,
+        deletions: &[Deletion],
+        required_kind: VersionKind,
+    ) -> Vec<Result<(), DomainError>> {
+        let results =
+            self.remove_entries(bucket, deletions.iter().enumerate().collect(), required_kind).await;
+        results.into_values().map(|result| result.map(drop)).collect()
     }
 
     /// Replaces an unversioned object with a tombstone if `version` is still current, and returns whether it did. Fails

@@ -114,6 +114,22 @@ impl Overlay {
     }
 
     #[boxed]
+    pub async fn expire_versions(
+        &self,
+        bucket: &Bucket,
+        deletions: &[Deletion],
+        required_kind: VersionKind,
+    ) -> DomainResult<Vec<DomainResult<()>>> {
+        if let Some(origin) = self.origin(bucket).await?
+            && let Some((_, error)) =
+                Box::pin(self.prepare_batch(bucket, &origin, deletions)).await.pop_first()
+        {
+            return Err(error);
+        }
+        Ok(self.objects.expire_versions(bucket, deletions, required_kind).await)
+    }
+
+    #[boxed]
     pub async fn purge_version(&self, version: VersionId, owner: &BlockOwner) -> DomainResult<PurgedVersion> {
         if let BlockOwner::Object { bucket, key, .. } | BlockOwner::Converted { bucket, key, .. } = owner
             && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?

@@ -20,7 +20,8 @@ mod write;
 
 use crate::error::{DomainError, DomainResult};
 use crate::feed::Feed;
-use crate::limits::{FAN_OUT, MAX_REPAIRS};
+use crate::invalidation::Tracker;
+use crate::limits::{BATCH_CALLS, FAN_OUT, MAX_REPAIRS};
 use crate::store::Store;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::codec;
@@ -31,7 +32,7 @@ use hayloft_common::schema::Row;
 use hayloft_common::stamp::{HybridClock, RestoreMark};
 use row_locks::RowLocks;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Access to the rows of all tables. A gateway has one instance.
 #[derive(Clone)]
@@ -41,6 +42,9 @@ pub(crate) struct Rows {
     /// Issues the stamps that order writes.
     pub(crate) clock: HybridClock,
     pub(crate) feed: Arc<Feed>,
+    pub(crate) changes: Arc<Tracker>,
+    /// The calls that all batches together may have in flight, beyond [`FAN_OUT`] each.
+    batch_calls: Arc<Semaphore>,
     repairs: Arc<Semaphore>,
     row_locks: Arc<RowLocks>,
     planted: PlantedBugs,
@@ -49,8 +53,29 @@ pub(crate) struct Rows {
 impl Rows {
     pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
         let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
-        let feed = Arc::new(Feed::new(env.clone(), store.clone(), planted));
-        Self { env, store, clock, feed, repairs, row_locks: Arc::default(), planted }
+        let changes = Tracker::new(env.clone(), store.cluster());
+        let feed = Arc::new(Feed::new(env.clone(), store.clone(), changes.clone(), planted));
+        // Half of a connection's streams stay free for other requests.
+        let streams = store.cluster().map(|cluster| cluster.pool().max_streams() as usize / 2);
+        let batch_calls =
+            Arc::new(Semaphore::new(streams.map_or(BATCH_CALLS, |streams| streams.min(BATCH_CALLS))));
+        Self { env, store, clock, feed, changes, batch_calls, repairs, row_locks: Arc::default(), planted }
+    }
+
+    /// How many of a batch's `count` calls may run at once, for as long as the permit is held. It never waits, so batches can be nested.
+    pub(crate) fn widen(&self, count: usize) -> (usize, Option<SemaphorePermit<'_>>) {
+        let wanted = count.saturating_sub(FAN_OUT).min(self.batch_calls.available_permits());
+        let permit = self.batch_calls.try_acquire_many(wanted as u32).ok();
+        (FAN_OUT + permit.as_ref().map_or(0, SemaphorePermit::num_permits), permit)
+    }
+
+    /// As [`all`], for calls that each hold about one row. As many run at once as the gateway has memory for.
+    pub(crate) async fn all_wide<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        calls: Vec<F>,
+    ) -> Result<Vec<T>, E> {
+        let (width, _permit) = self.widen(calls.len());
+        stream::iter(calls).buffered(width).try_collect().await
     }
 
     pub(crate) fn marked(&self, mark: RestoreMark) -> Self {

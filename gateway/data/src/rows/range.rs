@@ -5,11 +5,14 @@ use super::folders::Folders;
 use super::omitted::{MergedRange, ReadSize};
 use super::read::{Confirmation, Consistency, MergedRow};
 use super::{Rows, decode};
+use crate::error::DomainError;
 use crate::error::DomainResult;
 use crate::store::{Replies, row_bytes};
+use hayloft_common::id::NodeId;
+use hayloft_common::schema::control_partition_key;
 use hayloft_common::schema::{Row, TableId, placement_hash_of, sort_key};
 use hayloft_proto::message::table::{ReadFoldersReply, ReadRange, ReadRangeReply};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Rows {
     /// Reads about `limit` rows of a range, tombstones included. Also returns the sort key to continue from, if there
@@ -32,6 +35,25 @@ impl Rows {
                 next => return Ok((rows, next)),
             }
         }
+    }
+
+    /// Reads the live rows of a control table. Also returns the nodes that answered.
+    pub(crate) async fn read_control_table<R: Row>(&self) -> DomainResult<(Vec<R>, BTreeSet<NodeId>)> {
+        let (partition_key, size) = (control_partition_key(R::TABLE), ReadSize { limit: 1000, omit: 0 });
+        let (mut rows, mut nodes, mut next) = (Vec::new(), BTreeSet::new(), Some(Vec::new()));
+        while let Some(from) = next {
+            let (page, replies, _) =
+                self.fetch_page::<R>(Consistency::Plain, &partition_key, &from, None, size, None).await?;
+            if page.next.as_ref().is_some_and(|next| *next <= from) {
+                return Err(DomainError::Damaged {
+                    detail: "a page of a control table does not advance".into(),
+                });
+            }
+            rows.extend(page.rows.into_values().map(|merged| merged.row).filter(R::is_live));
+            nodes.extend(replies.nodes);
+            next = page.next;
+        }
+        Ok((rows, nodes))
     }
 
     /// Reads one page of a range. If tombstones are omitted, an object with live versions still includes its own tombstone.

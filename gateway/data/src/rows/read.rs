@@ -21,6 +21,7 @@ use crate::error::{DomainError, DomainResult};
 use crate::limits::FAN_OUT;
 use crate::store::{Replies, StoredRow, row_bytes};
 use hayloft_common::cas::{Evidence, Proof};
+use hayloft_common::id::NodeId;
 use hayloft_common::schema::{BucketRow, ObjectRow, Row, placement_hash_of};
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::REPAIR_MAX_AGE;
@@ -152,6 +153,18 @@ impl Rows {
     ) -> DomainResult<Option<R>> {
         // Boxed to keep the callers' futures small: every request moves them, and most callers hit a cache and never get here.
         Box::pin(self.read_as(Consistency::Plain, partition_key, sort_key)).await
+    }
+
+    /// As [`Rows::read`]. Also returns the nodes that answered.
+    pub(crate) async fn read_with_nodes<R: Row>(
+        &self,
+        partition_key: Vec<u8>,
+        sort_key: Vec<u8>,
+    ) -> DomainResult<(Option<R>, Vec<NodeId>)> {
+        let read_at = DualInstant::now(&self.env);
+        let replies = self.store.read_row(ReadRow { table: R::TABLE, partition_key, sort_key }).await?;
+        let Some(merged) = merge(&replies)? else { return Ok((None, replies.nodes)) };
+        Ok((self.confirm_row(Consistency::Plain, read_at, merged, &replies).await?, replies.nodes))
     }
 
     /// Reads one row, which may be a tombstone. One round trip, unless it needs a [`Confirmation`].

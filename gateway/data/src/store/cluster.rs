@@ -125,9 +125,10 @@ impl LayoutAtRead {
         Self { cluster: cluster.clone(), placement, before: cluster.layout() }
     }
 
-    fn replies<R>(&self, all: Vec<R>) -> Replies<R> {
-        let from_write_quorum = self.are_write_quorum(all.len());
-        Replies::new(all, from_write_quorum)
+    fn replies<R>(&self, replies: Vec<(NodeId, R)>) -> Replies<R> {
+        let from_write_quorum = self.are_write_quorum(replies.len());
+        let (nodes, all) = replies.into_iter().unzip();
+        Replies { nodes, ..Replies::new(all, from_write_quorum) }
     }
 
     /// See [`Replies::from_write_quorum`]. If the epoch is unchanged, the read used this layout.
@@ -167,7 +168,7 @@ async fn read<M: Message>(
 ) -> Result<Replies<M::Reply>, StoreError> {
     let layout_at_read = LayoutAtRead::new(cluster, placement);
     let replies = quorum::read(cluster, placement, message).await.map_err(to_store_error)?;
-    Ok(layout_at_read.replies(replies.into_iter().map(|(_, reply)| reply).collect()))
+    Ok(layout_at_read.replies(replies))
 }
 
 struct PendingRow {
@@ -184,7 +185,7 @@ impl EarlyRow for PendingRow {
 
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
         let replies = self.read.quorum().await.map_err(to_store_error)?;
-        Ok(self.layout_at_read.replies(replies.into_iter().map(|(_, reply)| reply).collect()).into())
+        Ok(self.layout_at_read.replies(replies).into())
     }
 }
 
@@ -277,6 +278,10 @@ impl Store for ClusterStore {
 
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
         Some(self.cluster.layout())
+    }
+
+    fn cluster(&self) -> Option<Arc<Cluster>> {
+        Some(self.cluster.clone())
     }
 
     fn is_encrypted(&self) -> bool {
@@ -384,9 +389,8 @@ impl Store for ClusterStore {
         if self.require(Capability::FolderSkipping).is_ok() {
             let layout_at_read = LayoutAtRead::new(&self.cluster, placement);
             match quorum::read(&self.cluster, placement, request).await {
-                Ok(replies) => return Ok(layout_at_read.replies(replies).map(|(_, reply)| reply)),
-                Err(QuorumError::NoQuorum { errors, .. })
-                    if errors.iter().any(|(_, e)| is_unsupported(e)) => {}
+                Ok(replies) => return Ok(layout_at_read.replies(replies)),
+                Err(error) if error.is_unsupported() => {}
                 Err(error) => return Err(to_store_error(error)),
             }
         }

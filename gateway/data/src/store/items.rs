@@ -54,6 +54,28 @@ pub trait K2vStore: Send + Sync + 'static {
         monotonic: bool,
     ) -> Result<RangePage, K2vError>;
 
+    /// As [`K2vStore::read`], but `None` if the items may exceed `max_bytes`.
+    async fn read_within(
+        &self,
+        _max_bytes: u32,
+        _partition: (BucketId, &str),
+        _sort_keys: &[String],
+        _monotonic: bool,
+    ) -> Result<Option<Vec<Option<Item>>>, K2vError> {
+        Ok(None)
+    }
+
+    /// As [`K2vStore::range`], but `None` if the items may exceed `max_bytes`.
+    async fn range_within(
+        &self,
+        _max_bytes: u32,
+        _bucket: BucketId,
+        _query: &RangeQuery,
+        _monotonic: bool,
+    ) -> Result<Option<RangePage>, K2vError> {
+        Ok(None)
+    }
+
     async fn index(&self, bucket: BucketId, query: &IndexQuery) -> Result<IndexPage, K2vError>;
 
     async fn totals(&self, bucket: BucketId) -> Result<K2vCounts, K2vError>;
@@ -108,6 +130,26 @@ impl K2vStore for K2v {
         monotonic: bool,
     ) -> Result<RangePage, K2vError> {
         self.range(bucket, query, monotonic).await
+    }
+
+    async fn read_within(
+        &self,
+        max_bytes: u32,
+        partition: (BucketId, &str),
+        sort_keys: &[String],
+        monotonic: bool,
+    ) -> Result<Option<Vec<Option<Item>>>, K2vError> {
+        self.read_within(max_bytes, partition, sort_keys, monotonic).await
+    }
+
+    async fn range_within(
+        &self,
+        max_bytes: u32,
+        bucket: BucketId,
+        query: &RangeQuery,
+        monotonic: bool,
+    ) -> Result<Option<RangePage>, K2vError> {
+        self.range_within(max_bytes, bucket, query, monotonic).await
     }
 
     async fn index(&self, bucket: BucketId, query: &IndexQuery) -> Result<IndexPage, K2vError> {

@@ -30,9 +30,11 @@ use hayloft_common::cas::{CasRow, Evidence, IdempotencyToken, Lineage, RowStamp,
 use hayloft_common::codec;
 use hayloft_common::crypt::BlockKey;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadFolders, ReadFoldersReply, ReadRange, ReadRangeReply,
@@ -138,25 +140,27 @@ pub struct Replies<T> {
     pub from_write_quorum: bool,
     /// For a read of one row, the evidence of each reply. A page carries its own.
     pub evidence: Vec<Evidence>,
+    /// The nodes that replied. Empty for a test store.
+    pub nodes: Vec<NodeId>,
 }
 
 impl<T> Replies<T> {
     pub fn new(all: Vec<T>, from_write_quorum: bool) -> Self {
-        Self { all, from_write_quorum, evidence: Vec::new() }
+        Self { all, from_write_quorum, evidence: Vec::new(), nodes: Vec::new() }
     }
 
     pub(crate) fn map<U>(self, convert: impl FnMut(T) -> U) -> Replies<U> {
-        let Self { all, from_write_quorum, evidence } = self;
-        Replies { all: all.into_iter().map(convert).collect(), from_write_quorum, evidence }
+        let Self { all, from_write_quorum, evidence, nodes } = self;
+        Replies { all: all.into_iter().map(convert).collect(), from_write_quorum, evidence, nodes }
     }
 }
 
 impl From<Replies<ReadRowReply>> for Replies<StoredRow> {
-    fn from(Replies { all, from_write_quorum, .. }: Replies<ReadRowReply>) -> Self {
+    fn from(Replies { all, from_write_quorum, nodes, .. }: Replies<ReadRowReply>) -> Self {
         let split =
             |reply: ReadRowReply| (reply.row.map(ByteBuf::into_vec), reply.evidence.unwrap_or_default());
         let (all, evidence) = all.into_iter().map(split).unzip();
-        Self { all, from_write_quorum, evidence }
+        Self { all, from_write_quorum, evidence, nodes }
     }
 }
 
@@ -180,6 +184,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// The cluster's layout. `None` for a test store.
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
+        None
+    }
+
+    /// The cluster whose nodes report changes to what this store reads. `None` for a test store, and for stores of stale or past rows.
+    fn cluster(&self) -> Option<Arc<Cluster>> {
         None
     }
 

@@ -6,22 +6,26 @@ use super::throttle::Throttles;
 use super::{supervisor, trim};
 use crate::buckets::unless_unavailable;
 use futures::FutureExt as _;
+use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::{BucketRow, KeyRow};
 use hayloft_common::worker::{Host as _, Next, Report, Worker, run};
 use hayloft_gateway_data::control::cached_settings::Settings;
 use hayloft_gateway_data::control::subscribers::{Subscriber, SubscriberKind};
 use hayloft_gateway_data::feed::Shard;
-use hayloft_gateway_data::rows::all;
-use hayloft_gateway_data::{Bucket, Control, DomainError, Gateway};
+use hayloft_gateway_data::{Bucket, Control, ControlRows, DomainError, Freshness, Gateway};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Longest wait for workers to save their cursors and release their leases.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many idle subscriptions look for work at once. All do after a restart of this gateway or of a node.
+const CONCURRENT_CHECKS: usize = 64;
 
 /// A handle to the delivery tasks of one gateway. Dropping it does not stop them.
 #[derive(Clone)]
@@ -41,9 +45,15 @@ pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
     let options = Arc::new(options);
     delivery.start_worker(
         gateway,
-        Manager { options: options.clone(), delivery: delivery.clone(), running: Mutex::default() },
+        Manager {
+            options: options.clone(),
+            delivery: delivery.clone(),
+            running: Mutex::default(),
+            inputs: Mutex::default(),
+            checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS)),
+        },
     );
-    delivery.start_worker(gateway, trim::FeedTrim(options));
+    delivery.start_worker(gateway, trim::FeedTrim::new(options));
     delivery
 }
 
@@ -86,6 +96,41 @@ struct Manager {
     options: Arc<Options>,
     delivery: Delivery,
     running: Mutex<BTreeMap<LeaseKey, Running>>,
+    /// What `running` was derived from.
+    inputs: Mutex<Option<Inputs>>,
+    checks: Arc<Semaphore>,
+}
+
+/// What defines the subscriptions.
+#[derive(Default)]
+struct Inputs {
+    targets: Targets,
+    settings: ControlRows<Settings>,
+    buckets: ControlRows<BucketRow>,
+    /// Only read if a bucket has no global name.
+    keys: Option<ControlRows<KeyRow>>,
+}
+
+impl Inputs {
+    async fn read(control: &Control, needs_keys: bool) -> Result<Self, DomainError> {
+        let targets = control.reported_targets().await?;
+        if targets.0.is_empty() {
+            return Ok(Self::default());
+        }
+        let (settings, buckets) = futures::try_join!(
+            control.settings_listing(Freshness::Reported),
+            control.bucket_listing(Freshness::Reported)
+        )?;
+        let keys = if needs_keys { Some(control.key_listing(Freshness::Reported).await?) } else { None };
+        Ok(Self { targets, settings, buckets, keys })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.targets == other.targets
+            && Arc::ptr_eq(&self.settings, &other.settings)
+            && Arc::ptr_eq(&self.buckets, &other.buckets)
+            && self.keys.as_ref().map(Arc::as_ptr) == other.keys.as_ref().map(Arc::as_ptr)
+    }
 }
 
 impl Worker<Gateway> for Manager {
@@ -101,10 +146,7 @@ impl Worker<Gateway> for Manager {
 
     /// While settings cannot be read, the known subscriptions continue.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, DomainError> {
-        let found = find_subscriptions(gateway, &self.options, &self.delivery.throttles).await;
-        if let Some(wanted) = unless_unavailable(report, found)? {
-            reconcile(&self.delivery, &mut self.running.lock(), wanted);
-        }
+        unless_unavailable(report, self.update(gateway).await)?;
         Ok(Next::After(self.options.poll_interval))
     }
 }
@@ -150,52 +192,50 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
     running
 }
 
-/// Lists the subscriptions in all buckets' settings, except those whose target the bucket cannot use.
-async fn find_subscriptions(
-    gateway: &Arc<Gateway>,
-    options: &Arc<Options>,
-    throttles: &Throttles,
-) -> Result<Vec<Subscription>, DomainError> {
-    let (control, mut found) = (&gateway.control, Vec::new());
-    let targets = control.active_targets().await?;
-    if targets.0.is_empty() {
-        return Ok(found);
-    }
-    let mut reads = Vec::new();
-    for row in control.all_settings().await? {
-        // Skip a corrupt setting, so that it does not stop other buckets. The feed health check reports it to the operator.
-        let subscribers = Control::subscribers_of(&row).unwrap_or_default();
-        if !subscribers.is_empty() {
-            reads.push(async move {
-                match control.bucket_row(row.bucket).await {
-                    Ok(bucket) => Ok(Some((bucket, row, subscribers))),
-                    Err(DomainError::NoSuchBucket { .. }) => Ok(None),
-                    Err(error) => Err(error),
-                }
-            });
+impl Manager {
+    async fn update(&self, gateway: &Arc<Gateway>) -> Result<(), DomainError> {
+        let needs_keys = self.inputs.lock().as_ref().is_some_and(|inputs| inputs.keys.is_some());
+        let mut inputs = Inputs::read(&gateway.control, needs_keys).await?;
+        if !self.inputs.lock().as_ref().is_some_and(|last| last.is_same(&inputs)) {
+            let wanted = self.find_subscriptions(gateway, &mut inputs).await?;
+            reconcile(&self.delivery, &mut self.running.lock(), wanted);
+            *self.inputs.lock() = Some(inputs);
         }
+        Ok(())
     }
-    let mut keys = None;
-    for (bucket, row, subscribers) in all(reads).await?.into_iter().flatten() {
-        let bucket = Arc::new(Bucket { name: bucket_name(control, &bucket, &mut keys).await?, row: bucket });
-        let settings = Arc::new(Settings::from(row));
-        for subscriber in subscribers {
-            let Ok(target) = subscriber.resolve(&targets, bucket.id()) else { continue };
-            found.extend(leases(&bucket.row, subscriber.kind).into_iter().map(|shards| Subscription {
-                gateway: gateway.clone(),
-                env: gateway.env().clone(),
-                options: options.clone(),
-                bucket: bucket.clone(),
-                shards,
-                throttles: throttles.clone(),
-                subscriber: subscriber.clone(),
-                destination: target.destination.clone(),
-                settings: settings.clone(),
-                progress: Mutex::default(),
-            }));
+
+    /// Lists the subscriptions in all buckets' settings, except those whose target the bucket cannot use.
+    async fn find_subscriptions(
+        &self,
+        gateway: &Arc<Gateway>,
+        inputs: &mut Inputs,
+    ) -> Result<Vec<Subscription>, DomainError> {
+        let mut found = Vec::new();
+        for (id, settings) in inputs.settings.iter() {
+            // Skip a corrupt setting, so that it does not stop other buckets. The feed health check reports it to the operator.
+            let subscribers = settings.subscribers().unwrap_or_default();
+            let Some(row) = inputs.buckets.get(id).filter(|_| !subscribers.is_empty()) else { continue };
+            let name = bucket_name(&gateway.control, row, &mut inputs.keys).await?;
+            let bucket = Arc::new(Bucket { name, row: BucketRow::clone(row) });
+            for subscriber in subscribers {
+                let Ok(target) = subscriber.resolve(&inputs.targets, bucket.id()) else { continue };
+                found.extend(leases(&bucket.row, subscriber.kind).into_iter().map(|shards| Subscription {
+                    gateway: gateway.clone(),
+                    env: gateway.env().clone(),
+                    options: self.options.clone(),
+                    bucket: bucket.clone(),
+                    shards,
+                    throttles: self.delivery.throttles.clone(),
+                    checks: self.checks.clone(),
+                    subscriber: subscriber.clone(),
+                    destination: target.destination.clone(),
+                    settings: settings.clone(),
+                    progress: Mutex::default(),
+                }));
+            }
         }
+        Ok(found)
     }
-    Ok(found)
 }
 
 /// Groups a bucket's feed shards by lease. A webhook has one lease per shard. Replication has one lease for all shards, because its state
@@ -210,15 +250,15 @@ pub(super) fn leases(bucket: &BucketRow, kind: SubscriberKind) -> Vec<Vec<Shard>
 async fn bucket_name(
     control: &Control,
     bucket: &BucketRow,
-    keys: &mut Option<Vec<KeyRow>>,
+    keys: &mut Option<ControlRows<KeyRow>>,
 ) -> Result<String, DomainError> {
     if let Some(name) = bucket.names().into_iter().next() {
         return Ok(name);
     }
     if keys.is_none() {
-        *keys = Some(control.list_keys().await?);
+        *keys = Some(control.key_listing(Freshness::Reported).await?);
     }
-    let mut aliases = keys.iter().flatten().flat_map(|key| &key.local_aliases);
+    let mut aliases = keys.iter().flat_map(|keys| keys.values()).flat_map(|key| &key.local_aliases);
     let local = aliases.find(|(_, alias)| alias.value == Some(bucket.id));
     Ok(local.map_or_else(|| bucket.id.to_string(), |(name, _)| name.clone()))
 }

@@ -1,12 +1,14 @@
 //! Delivers the change feed to its subscribers: event notifications to webhooks, and replication to other S3 stores.
 //!
 //! Every gateway finds the subscribers in the buckets' settings (`manager`) and competes for a lease on each (`supervisor`). The
-//! holder runs the subscriber's worker (`notify` or `replicate`), which reads the feed from a stored cursor.
+//! holder runs the subscriber's worker (`notify` or `replicate`), which reads the feed from a stored cursor. A subscriber without work has
+//! neither a lease nor a worker (`idle`).
 //!
 //! A cursor only advances past events that were delivered, that an operator skipped, or that were counted as `rejected`. A crash or a
 //! second lease holder therefore causes duplicates, and never a loss. Delivery is asynchronous: client writes do not wait for it.
 
 mod digest;
+mod idle;
 mod manager;
 mod notify;
 mod options;

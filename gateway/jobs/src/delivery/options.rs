@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Options {
     /// The `awsRegion` of event records.
     pub region: String,
-    /// How often settings are read, to find the changes made through other gateways.
+    /// How often the cached settings are checked, to find the changes made through other gateways.
     pub poll_interval: Duration,
     pub trim_interval: Duration,
     /// Replaces the retention of every bucket. For tests.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// The maximum length of an error in bytes. JSON escaping can double it, and it must fit in a lease's status.
 const MAX_TEXT: usize = 800;
@@ -56,6 +57,8 @@ pub(super) struct Subscription {
     pub(super) env: Env,
     pub(super) options: Arc<Options>,
     pub(super) throttles: Throttles,
+    /// Limits how many idle subscriptions look for work at once.
+    pub(super) checks: Arc<Semaphore>,
     pub(super) bucket: Arc<Bucket>,
     /// The shards to read: one for a webhook, all for replication. Never empty.
     pub(super) shards: Vec<Shard>,

@@ -1,6 +1,6 @@
 //! Runs a subscription's worker while this gateway holds its lease, and stores the worker's cursors and status.
 
-use super::subscription::{Stop, Subscription};
+use super::subscription::{Status, Stop, Subscription};
 use super::{notify, replicate};
 use crate::lease::NodeLease;
 use hayloft_common::env::BackOff;
@@ -24,14 +24,18 @@ pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
     let (env, mut yields) = (&subscription.env, 0);
     let name = subscription.subscriber.name();
     let lease = NodeLease { gateway: &subscription.gateway, shard: subscription.lease_shard(), name: &name };
-    while let Some(status) = stop.run_until_cancelled(lease.acquire()).await {
+    // A new replication worker checks the replica, also without events.
+    let mut is_needed = subscription.subscriber.kind == SubscriberKind::Replication;
+    while let Some(status) = stop.run_until_cancelled(Box::pin(acquire(subscription, lease, is_needed))).await
+    {
         subscription.inherit(status);
-        let began = env.now();
+        let (began, is_failing) = (env.now(), || subscription.status().error.is_some());
         let pause = tokio::select! { biased;
             () = stop.cancelled() => Duration::ZERO,
             () = lease.hold(|| subscription.status()) => Duration::ZERO,
             never = save_cursors(subscription) => match never {},
-            () = work(subscription) => {
+            () = Box::pin(subscription.until_idle(is_failing)) => Duration::ZERO,
+            () = Box::pin(work(subscription)) => {
                 yields = if env.now().saturating_sub(began) < STABLE_PERIOD { yields + 1 } else { 1 };
                 YIELD_BACKOFF.jittered(yields, env.random_u64())
             }
@@ -42,7 +46,22 @@ pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
                 "cannot hand delivery over; the lease will expire"
             );
         }
+        is_needed = is_failing();
         stop.run_until_cancelled(sleep(pause)).await;
+    }
+}
+
+/// Waits until there is work, unless `is_needed` says so already, and this gateway has the lease. Returns the previous holder's status.
+async fn acquire(subscription: &Subscription, lease: NodeLease<'_>, mut is_needed: bool) -> Status {
+    loop {
+        if !std::mem::take(&mut is_needed) {
+            subscription.until_needed().await;
+        }
+        tokio::select! { biased;
+            status = lease.acquire() => return status,
+            // Another gateway has done the work.
+            () = subscription.until_idle(|| false) => {}
+        }
     }
 }
 

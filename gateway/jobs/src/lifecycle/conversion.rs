@@ -10,7 +10,6 @@ use crate::buckets::{self, JobError, Work};
 use crate::lease::{Lease, LeaseRecord};
 use hayloft_common::env::Env;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::CLASS_CONVERSION;
 use hayloft_common::schema::setting::{DefaultClass, Setting as _};
 use hayloft_common::worker::{Host as _, Next, Report, Worker};
@@ -66,7 +65,7 @@ impl Worker<Gateway> for Converter {
 
     /// Gives a time slice to each unfinished conversion that no other worker holds.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
-        let visit = |row: SettingsRow| self.run_slice(gateway, row.into());
+        let visit = |settings| self.run_slice(gateway, settings);
         let is_pending = gateway.control.has_coding()
             && buckets::for_each(gateway, report, DefaultClass::NUMBER, visit).await? == Work::Pending;
         Ok(if is_pending { Next::Again } else { Next::After(POLL_INTERVAL) })
@@ -79,7 +78,7 @@ impl Converter {
     }
 
     /// Continues the bucket's conversion, unless it is done or another worker holds its lease.
-    async fn run_slice(&self, gateway: &Gateway, settings: Settings) -> Result<Work, DomainError> {
+    async fn run_slice(&self, gateway: &Gateway, settings: Arc<Settings>) -> Result<Work, DomainError> {
         let Some(record) = settings.class_conversion()?.filter(|record| !record.is_done) else {
             return Ok(Work::Done);
         };

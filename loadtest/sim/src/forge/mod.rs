@@ -15,7 +15,8 @@ use hayloft_common::schema::{Row, TableId};
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
 use hayloft_proto::message::feed::{EventPage, ReadEvents};
 use hayloft_proto::message::k2v::{
-    K2vEntryRow, ReadK2vItems, ReadK2vItemsReply, ReadK2vRange, ReadK2vRangeReply,
+    K2vEntryRow, ReadK2vItems, ReadK2vItemsReply, ReadK2vItemsWithin, ReadK2vRange, ReadK2vRangeReply,
+    ReadK2vRangeWithin,
 };
 use hayloft_proto::message::table::{
     ListEntry, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
@@ -209,13 +210,13 @@ impl State {
                 reply.entries.extend(invented.into_iter().map(ListEntry::Row));
                 message::encode(&reply)
             }
-            ReadK2vItems::METHOD => {
+            ReadK2vItems::METHOD | ReadK2vItemsWithin::METHOD => {
                 let mut reply: ReadK2vItemsReply = message::decode(ReadK2vItems::NAME, &honest)?;
                 let rows = reply.rows.iter_mut().flatten().map(|row| &mut **row).collect();
                 self.forge::<ReadK2vItems>(TableId::K2vItem, RequestKind::Row, rows);
                 message::encode(&reply)
             }
-            ReadK2vRange::METHOD => {
+            ReadK2vRange::METHOD | ReadK2vRangeWithin::METHOD => {
                 let mut reply: ReadK2vRangeReply = message::decode(ReadK2vRange::NAME, &honest)?;
                 let rows = reply.entries.iter_mut().filter_map(|entry| match &mut entry.row {
                     K2vEntryRow::Row(row) => Some(row),

@@ -10,7 +10,7 @@
 //! A *dot* identifies one write by its writer and time, as in dotted version vectors. A *marker* is a range poll's cursor: it records positions in
 //! the nodes' change logs, and so which changes the client has seen.
 
-use super::message;
+use super::{Message, message};
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange, LogId, Marker};
 use hayloft_common::layout::Partition;
@@ -84,6 +84,17 @@ pub struct ReadK2vRange {
     /// If set, the reply distinguishes the rows that this marker has seen.
     pub marker: Option<Marker>,
 }
+
+/// A read whose reply ends before its first row if its rows would exceed `max_bytes`. A batch can then run many reads at once within a
+/// memory limit. Nodes before 0.6 do not support these messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Within<M> {
+    pub read: M,
+    pub max_bytes: u32,
+}
+
+pub type ReadK2vItemsWithin = Within<ReadK2vItems>;
+pub type ReadK2vRangeWithin = Within<ReadK2vRange>;
 
 /// The filter of a range read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,11 +269,22 @@ fn open_item_range(
     Ok(())
 }
 
+fn open_within<M: Message>(
+    within: &Within<M>,
+    reply: &mut M::Reply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    within.read.open(reply, opener)
+}
+
 message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true, from: Gateways);
 message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: open_items, confirm: |_| true);
 // What a marker has seen differs from node to node.
 message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: open_item_range,
     confirm: |read| read.marker.is_none());
+message!(ReadK2vItemsWithin => ReadK2vItemsReply, 245, Small, epoch: true, from: Gateways, open: open_within, confirm: |_| true);
+message!(ReadK2vRangeWithin => ReadK2vRangeReply, 246, Small, epoch: true, from: Gateways, open: open_within,
+    confirm: |within| within.read.is_confirmable());
 message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true, from: Gateways);
 message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true, from: Gateways);
 message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true, from: Gateways);

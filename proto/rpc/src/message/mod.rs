@@ -13,6 +13,7 @@ pub mod evidence;
 pub mod feed;
 pub mod flow;
 mod forward_compat;
+pub mod invalidation;
 pub mod k2v;
 pub mod membership;
 pub mod operate;

@@ -25,6 +25,13 @@ pub enum QuorumError<R = ()> {
 }
 
 impl<R> QuorumError<R> {
+    /// Whether a node has refused the message because its release does not know it.
+    pub fn is_unsupported(&self) -> bool {
+        let is_unsupported =
+            |error: &RpcError| matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. });
+        matches!(self, Self::NoQuorum { errors, .. } if errors.iter().any(|(_, error)| is_unsupported(error)))
+    }
+
     /// The error of a write whose rows some node may have stored. A conflict or a lock is reported as it is.
     pub(super) fn with_rows_stored(self) -> Self {
         let is_specific = |error: &RpcError| {

@@ -21,13 +21,14 @@ mod worker;
 
 pub(crate) use expiry::ExpiryGuard;
 pub use repair::{Authority, RepairError, repair};
-pub use state::status;
+pub use state::{is_at_rest, status};
 pub use verify::verify;
 
 use super::subscription::{Stop, Subscription};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::Replication;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
+use hayloft_gateway_data::DomainError;
 use hayloft_gateway_data::rows::all;
 use hayloft_gateway_remote::copier::Copier;
 use probe::{ProbeResult, probe};
@@ -53,6 +54,17 @@ pub(super) async fn run(subscription: &Subscription) -> Stop {
         }
         tokio::time::sleep(RESTART_DELAY).await;
     }
+}
+
+/// Whether a worker has something to do other than reading events.
+pub(super) async fn has_work(subscription: &Subscription) -> Result<bool, DomainError> {
+    let Subscription { gateway, bucket, env, .. } = subscription;
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    let Some((store, rules)) = subscription.store().zip(settings.get::<Replication>()?) else {
+        return Ok(true);
+    };
+    let journal = gateway.overlay.journal(bucket.id(), &store.bucket(rules.destination()));
+    Ok(!is_at_rest(&settings, env.wall_millis()) || !journal.uploads().await?.is_empty())
 }
 
 /// Loads the cursors and the state. `None` if the rules no longer name this subscriber.

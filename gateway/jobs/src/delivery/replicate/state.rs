@@ -183,6 +183,16 @@ pub fn status(settings: &Settings, remote_bucket: &str) -> ReplicationProgress {
     ReplicationProgress { deferred_expirations: deferred_expirations(settings), ..status }
 }
 
+/// Whether a bucket's replication has nothing to compare or to retry, so that only an event can give it work.
+pub fn is_at_rest(settings: &Settings, now_ms: u64) -> bool {
+    State::current(settings).is_some_and(|state| {
+        state.comparison.is_none()
+            && state.failed.is_empty()
+            && state.due(now_ms).is_none()
+            && (state.is_written || deferred_expirations(settings) == 0)
+    })
+}
+
 /// How many expirations the last lifecycle round deferred, because the replica may lack those versions.
 pub(super) fn deferred_expirations(settings: &Settings) -> u64 {
     #[derive(Deserialize)]

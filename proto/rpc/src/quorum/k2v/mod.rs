@@ -38,6 +38,7 @@ pub use types::{
 use crate::cluster::Cluster;
 use crate::quorum::stragglers::Stragglers;
 use dots::Dots;
+use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
 use read::{Reader, Writers};
 use session::Sessions;
@@ -78,6 +79,7 @@ impl K2v {
             partition_key: partition_key.to_owned(),
             monotonic,
             extra_node: None,
+            max_bytes: None,
         }
     }
 
@@ -101,6 +103,46 @@ impl K2v {
         monotonic: bool,
     ) -> Result<RangePage, K2vError> {
         self.reader(bucket, &query.partition_key, monotonic).range(query).await
+    }
+
+    /// As [`K2v::read`], but `None` if the items exceed about `max_bytes`, or the nodes are too old to check that.
+    pub async fn read_within(
+        &self,
+        max_bytes: u32,
+        (bucket, partition_key): (BucketId, &str),
+        sort_keys: &[String],
+        monotonic: bool,
+    ) -> Result<Option<Vec<Option<Item>>>, K2vError> {
+        let reader = Reader { max_bytes: Some(max_bytes), ..self.reader(bucket, partition_key, monotonic) };
+        Ok(self.unless_over_limit(reader.items(sort_keys, Writers::Needed)).await?.map(|(items, _)| items))
+    }
+
+    /// As [`K2v::range`], with the limit of [`K2v::read_within`].
+    pub async fn range_within(
+        &self,
+        max_bytes: u32,
+        bucket: BucketId,
+        query: &RangeQuery,
+        monotonic: bool,
+    ) -> Result<Option<RangePage>, K2vError> {
+        let reader =
+            Reader { max_bytes: Some(max_bytes), ..self.reader(bucket, &query.partition_key, monotonic) };
+        self.unless_over_limit(reader.range(query)).await
+    }
+
+    async fn unless_over_limit<T>(
+        &self,
+        read: impl Future<Output = Result<T, K2vError>>,
+    ) -> Result<Option<T>, K2vError> {
+        if self.cluster.require(Capability::WideBatches).is_err() {
+            return Ok(None);
+        }
+        match read.await {
+            Err(K2vError::OverLimit) => Ok(None),
+            // A node whose release is not known yet may refuse the message.
+            Err(K2vError::Unavailable(error)) if error.is_unsupported() => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// A page of the bucket's partition keys with their counts, which may lag slightly.

@@ -124,7 +124,8 @@ impl Reader {
             want,
             marker: marker.cloned(),
         };
-        let replies = self.read_quorum(request).await?;
+        let replies =
+            self.read_rows(request, |reply| reply.entries.is_empty() && reply.next.is_some()).await?;
         let ends = replies.all.iter().filter_map(|(_, reply)| reply.next.as_ref().map(|next| next.to_vec()));
         let mut next = if range.reverse { ends.max() } else { ends.min() };
         let mut copies: BTreeMap<&[u8], ReplicaEntries<'_>> = BTreeMap::new();
@@ -209,6 +210,7 @@ impl Reader {
         let limit = query.limit.unwrap_or(usize::MAX);
         let (mut page, mut bytes, mut range) = (RangePage::default(), 0, query.range.clone());
         while !range.is_empty() {
+            self.check_size(bytes)?;
             let left = limit - page.items.len();
             let merged = self.page(&range, left.saturating_add(1), want, None).await?;
             for MergedItem { key, item, .. } in merged.items.into_iter().filter(|m| is_wanted(&m.item)) {

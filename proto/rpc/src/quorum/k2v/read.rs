@@ -5,7 +5,7 @@ use super::batch_write::{PlacedRow, write_batch};
 use super::types::{K2vError, MAX_PAGE_BYTES};
 use crate::cluster::Cluster;
 use crate::message::Message;
-use crate::message::k2v::{MAX_K2V_INSERTS, ReadK2vItems};
+use crate::message::k2v::{MAX_K2V_INSERTS, ReadK2vItems, Within};
 use crate::message::table::{RowBytes, WriteMode};
 use crate::quorum;
 use crate::quorum::stragglers::Stragglers;
@@ -31,6 +31,8 @@ pub(super) struct Reader {
     pub(super) monotonic: bool,
     /// A node to read from in addition to the quorum.
     pub(super) extra_node: Option<NodeId>,
+    /// A read whose items exceed this size fails with [`K2vError::OverLimit`].
+    pub(super) max_bytes: Option<u32>,
 }
 
 /// Which superseded writers an item that is read has.
@@ -108,6 +110,29 @@ impl Reader {
         Ok(Replies { all, is_stable, began })
     }
 
+    /// As [`Reader::read_quorum`], within the reader's size limit. `is_cut` recognizes a reply that ends before its first row.
+    pub(super) async fn read_rows<M: Message + Clone>(
+        &self,
+        read: M,
+        is_cut: fn(&M::Reply) -> bool,
+    ) -> Result<Replies<M::Reply>, K2vError>
+    where
+        Within<M>: Message<Reply = M::Reply>,
+    {
+        let Some(max_bytes) = self.max_bytes else { return self.read_quorum(read).await };
+        let replies = Box::pin(self.read_quorum(Within { read, max_bytes })).await?;
+        if replies.all.iter().any(|(_, reply)| is_cut(reply)) {
+            Err(K2vError::OverLimit)
+        } else {
+            Ok(replies)
+        }
+    }
+
+    /// Fails if several pages have together exceeded the reader's size limit.
+    pub(super) fn check_size(&self, bytes: usize) -> Result<(), K2vError> {
+        if self.max_bytes.is_some_and(|max| bytes > max as usize) { Err(K2vError::OverLimit) } else { Ok(()) }
+    }
+
     /// Whether this many replies form a write quorum, as a read quorum does with an odd number of replicas. Never true during a layout change.
     fn is_write_quorum(&self, before: &ActiveLayout, replies: usize) -> bool {
         let layout = self.cluster.layout();
@@ -129,7 +154,9 @@ impl Reader {
             let rest = &sort_keys[items.len()..];
             let sort_keys = rest[..rest.len().min(MAX_K2V_INSERTS)].to_vec();
             let (bucket, partition_key) = (self.bucket, self.partition_key.clone());
-            let replies = self.read_quorum(ReadK2vItems { bucket, partition_key, sort_keys }).await?;
+            self.check_size(bytes)?;
+            let request = ReadK2vItems { bucket, partition_key, sort_keys };
+            let replies = self.read_rows(request, |reply| reply.rows.is_empty()).await?;
             let row_count = replies.all.iter().map(|(_, reply)| reply.rows.len()).min().unwrap_or(0);
             if row_count == 0 {
                 return Err(K2vError::Damaged("a page contains no items".into()));

@@ -78,6 +78,9 @@ pub enum K2vError {
     /// This gateway's limit on waiting polls is reached.
     #[error("too many polls are waiting at this gateway; try again later")]
     TooManyPolls,
+    /// A read with a size limit has exceeded it.
+    #[error("the items exceed the size limit of the read")]
+    OverLimit,
 }
 
 /// A write of one item.

@@ -105,7 +105,7 @@ impl Pool {
         Self::new(env.clone(), secure.clone(), member, Limits { padding: 0, ..(**limits).clone() })
     }
 
-    pub(crate) fn max_streams(&self) -> u32 {
+    pub fn max_streams(&self) -> u32 {
         self.inner.limits.max_streams
     }
 
