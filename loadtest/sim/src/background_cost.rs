@@ -119,7 +119,7 @@ fn idle_hour(buckets: usize) -> u64 {
             .await;
         };
         each(buckets, create).await;
-        quiet::put(ctx, 0, "key", 100, None, Duration::ZERO).await.unwrap();
+        assert!(ctx.put("t", 0, "key", 100, 0).await);
         let monitor = start_jobs(ctx);
         for gateway in [0, 1].map(|number| gateway(ctx, number)) {
             worker::start(&gateway, LifecycleRules(Arc::new(|| 0)));

@@ -33,7 +33,7 @@ const LEASE: &str = "alerts";
 const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
 /// The interval between observations.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum age of node reports. It exceeds the admin API's poll interval, so that a gateway with an admin port does not poll twice.
+/// The maximum age of node reports while something changes. It exceeds the admin API's poll interval, so that a gateway with an admin port does not poll twice.
 const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
 /// How often to refresh the change feeds' status and the cached record of sent alerts. The cache is used when the quorum is lost.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
@@ -203,7 +203,7 @@ impl Alerts {
 
     async fn observe(&self, tracker: &mut Tracker) -> ClusterHealth {
         self.monitor.survey_feeds(REFRESH_INTERVAL);
-        self.monitor.poll_nodes_if_older(REPORT_MAX_AGE).await;
+        self.monitor.poll_nodes_unless_idle(REPORT_MAX_AGE).await;
         let facts = self.monitor.facts();
         let health = assess(&facts);
         let mut observation =

@@ -287,6 +287,11 @@ impl Monitor {
     /// One iteration of the background task: polls the nodes, at a reduced rate while nothing changes and no health requests arrive.
     #[boxed]
     pub async fn poll_nodes_if_due(&self) {
+        self.poll_nodes_unless_idle(Duration::ZERO).await;
+    }
+
+    /// As [`Monitor::poll_nodes_if_older`], but at the reduced rate in an idle cluster.
+    pub(crate) async fn poll_nodes_unless_idle(&self, max_age: Duration) {
         let (cluster, health, now) = (self.membership.cluster(), self.last_health(), self.now());
         let node = |info: PeerInfo| (info.id, info.incarnation, cluster.pool().peer_stats(info.id).connected);
         let summary = Some(ClusterSummary {
@@ -302,7 +307,7 @@ impl Monitor {
             }
             now < state.fast_poll_until
         };
-        self.poll_nodes_if_older(if is_fast_polling { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
+        self.poll_nodes_if_older(if is_fast_polling { max_age } else { IDLE_POLL_INTERVAL }).await;
     }
 
     /// Polls the nodes, and returns a function that evaluates [`Facts::loss_without`] on their fresh reports.

@@ -171,11 +171,11 @@ impl Blocks {
         let key = self.cache_key(&entry);
         let mut extents = self.cached_extents(&key, &range);
         let (mut may_wait, mut has_fetched) = (true, false);
-        while missing(&range, extents.iter().map(Extent::range)).is_some() {
+        while let Some(gap) = missing(&range, extents.iter().map(Extent::range)) {
             let (own, others) = {
                 let mut in_flight = self.in_flight.0.lock();
                 // A fetch that has ended since the last look has left its bytes in the cache.
-                extents.extend(self.cached_extents(&key, &range));
+                extents.extend(self.cached_extents(&key, &gap));
                 let running = in_flight.get(&key).filter(|_| may_wait).into_iter().flatten();
                 let others: Vec<_> = running.filter(|(other, _)| overlaps(other, &range)).cloned().collect();
                 let present =
