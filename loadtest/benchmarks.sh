@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(home_links distance distant_reads thin_uplink slow_clients reverse_proxies photos retire memory stores one_node tls block_size encryption one_client contention writes migration wan outage recovery extract restore restore_prefix recently_deleted full_node large_node page)
+sections=(home_links distance distant_reads background thin_uplink slow_clients reverse_proxies photos retire memory stores one_node tls block_size encryption one_client contention writes migration wan outage recovery extract restore restore_prefix recently_deleted full_node large_node page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -66,6 +66,7 @@ distance() { python_section distance "${tuned[@]}"; }
 thin_uplink() { python_section thin_uplink "${tuned[@]}"; }
 # These three need boto3, pyarrow, the AWS CLI and the proxies, which `deploy/scripts/test.sh` installs.
 test_tools=$PWD/.venv/bin:$PWD/target/proxies/usr/sbin:$PWD/target/proxies/usr/bin:$PWD/target/proxies/traefik/bin
+background() { PATH=$test_tools:$PATH python_section background "${tuned[@]}"; }
 distant_reads() { PATH=$test_tools:$peers:$PATH python_section distant_reads "${tuned[@]}"; }
 slow_clients() { PATH=$test_tools:$peers:$PATH python_section slow_clients; }
 reverse_proxies() { PATH=$test_tools:$PATH python_section reverse_proxies; }

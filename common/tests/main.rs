@@ -4,6 +4,7 @@
 
 mod cas_register;
 mod cas_support;
+mod control_rules;
 mod forms;
 mod layout_compute;
 mod layout_large;

@@ -8,6 +8,7 @@ import sys
 import tempfile
 
 from . import page
+from .background import background
 from .clusters import BenchmarkError
 from .distant_reads import distant_reads
 from .full_node import full_node, large_node
@@ -24,6 +25,7 @@ MEASUREMENTS = {
         home_links,
         distance,
         distant_reads,
+        background,
         thin_uplink,
         slow_clients,
         reverse_proxies,

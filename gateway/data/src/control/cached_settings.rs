@@ -1,8 +1,7 @@
 //! A bucket's cached settings, with the values derived from them.
 
 use crate::access::Rules;
-use crate::control::Control;
-use crate::control::subscribers::Subscriber;
+use crate::control::subscriber::{Subscriber, parse};
 use crate::control::types::VersioningMode;
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::schema::SettingsRow;
@@ -59,9 +58,9 @@ impl Settings {
         origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
-    /// See [`Control::subscribers_of`].
+    /// The subscribers of the bucket's change feed, in order.
     pub fn subscribers(&self) -> DomainResult<&[Subscriber]> {
-        self.subscribers.get_or_init(|| Control::subscribers_of(&self.row)).as_deref().map_err(Clone::clone)
+        self.subscribers.get_or_init(|| Subscriber::all(&self.row)).as_deref().map_err(Clone::clone)
     }
 
     /// The time in microseconds below which imported versions get their ids. Zero if the bucket never had an origin.
@@ -140,9 +139,7 @@ impl Settings {
 
     /// Parses one setting, if it is set.
     pub fn get<S: Setting>(&self) -> DomainResult<Option<S>> {
-        let Some(json) = self.row.document(S::NUMBER) else { return Ok(None) };
-        let damaged = |e| DomainError::Damaged { detail: format!("the bucket's setting `{}`: {e}", S::NAME) };
-        serde_json::from_slice(json).map(Some).map_err(damaged)
+        parse(&self.row)
     }
 }
 

@@ -17,6 +17,7 @@ mod settings;
 mod shards;
 mod snapshots;
 pub(crate) mod storage_class;
+mod subscriber;
 pub mod subscribers;
 pub mod table;
 mod targets;

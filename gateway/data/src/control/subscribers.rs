@@ -12,101 +12,13 @@ use hayloft_common::boxed;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
-use hayloft_common::schema::setting::{Destination, Notification, Replication, Setting, Target, Targets};
-use std::collections::BTreeSet;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SubscriberKind {
-    Notification,
-    Replication,
-}
-
-impl SubscriberKind {
-    const ALL: [Self; 2] = [Self::Notification, Self::Replication];
-
-    /// The number of the setting that defines subscribers of this kind.
-    pub fn setting(self) -> u16 {
-        match self {
-            Self::Notification => Notification::NUMBER,
-            Self::Replication => Replication::NUMBER,
-        }
-    }
-
-    pub(super) fn of_setting(number: u16) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.setting() == number)
-    }
-
-    /// The subscribers that a bucket's setting of this kind defines.
-    fn subscribers(self, settings: &Settings) -> Result<BTreeSet<Subscriber>, DomainError> {
-        let targets: Vec<String> = match self {
-            Self::Notification => {
-                let rules = settings.get::<Notification>()?.unwrap_or_default().rules();
-                let damaged = |e| DomainError::Damaged { detail: format!("the bucket's notifications: {e}") };
-                rules.map_err(damaged)?.into_iter().map(|rule| rule.target).collect()
-            }
-            Self::Replication => {
-                let setting = settings.get::<Replication>()?.filter(Replication::is_enabled);
-                setting.iter().map(|setting| setting.target().to_owned()).collect()
-            }
-        };
-        Ok(targets.into_iter().map(|target| Subscriber { kind: self, target }).collect())
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Subscriber {
-    pub kind: SubscriberKind,
-    pub target: String,
-}
-
-impl Subscriber {
-    /// The subscriber's cursor and lease name in each shard. Part of the stored format.
-    pub fn name(&self) -> String {
-        match self.kind {
-            SubscriberKind::Notification => format!("notify/{}", self.target),
-            SubscriberKind::Replication => format!("replicate/{}", self.target),
-        }
-    }
-
-    /// Looks up the subscriber's target, and checks that `bucket` may use it for this kind of subscriber.
-    ///
-    /// A missing target and a forbidden one give the same error, so that a bucket's owner cannot learn which targets exist.
-    pub fn resolve<'a>(&self, targets: &'a Targets, bucket: BucketId) -> Result<&'a Target, DomainError> {
-        let name = &self.target;
-        let reason = match (self.kind, targets.usable_by(name, bucket)) {
-            (
-                SubscriberKind::Notification,
-                Some(target @ Target { destination: Destination::Webhook(_), .. }),
-            )
-            | (
-                SubscriberKind::Replication,
-                Some(target @ Target { destination: Destination::Store(_), .. }),
-            ) => {
-                return Ok(target);
-            }
-            (SubscriberKind::Notification, Some(_)) => {
-                format!("target `{name}` is an S3 store, and notifications need a webhook")
-            }
-            (SubscriberKind::Replication, Some(_)) => {
-                format!("target `{name}` is a webhook, and replication needs an S3 store")
-            }
-            (_, None) => format!(
-                "target `{name}` does not exist, or this bucket may not use it. The operator can allow it with \
-                 `hayloft target add` or `hayloft target update`"
-            ),
-        };
-        Err(DomainError::InvalidArgument { reason })
-    }
-}
+pub use super::subscriber::{Subscriber, SubscriberKind};
 
 impl Control {
     /// The subscribers that a bucket's settings define, in order.
     pub fn subscribers_of(row: &SettingsRow) -> Result<Vec<Subscriber>, DomainError> {
-        let mut all = Vec::new();
-        for kind in SubscriberKind::ALL.into_iter().filter(|kind| row.document(kind.setting()).is_some()) {
-            all.extend(kind.subscribers(&Settings::from(row.clone()))?);
-        }
-        Ok(all)
+        Subscriber::all(row)
     }
 
     /// Waits until this gateway changes a target or a setting with subscribers. Supports one waiter, and never loses a wakeup.
@@ -129,9 +41,9 @@ impl Control {
         next: &'a mut Settings,
     ) -> BoxFuture<'a, Result<(), DomainError>> {
         Box::pin(async move {
-            let (bucket, desired) = (next.row.bucket, kind.subscribers(next)?);
+            let (bucket, desired) = (next.row.bucket, kind.subscribers(&next.row)?);
             // An unreadable setting has no running subscribers, and must remain replaceable.
-            let existing = kind.subscribers(stored).unwrap_or_default();
+            let existing = kind.subscribers(&stored.row).unwrap_or_default();
             if kind == SubscriberKind::Replication
                 && desired != existing
                 && let Some(state) = next.row.documents.get_mut(&REPLICATION_STATE)
@@ -168,7 +80,9 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::schema::setting::Webhook;
+    use hayloft_common::schema::setting::{
+        Destination, Notification, Setting as _, Target, Targets, Webhook,
+    };
 
     #[test]
     fn a_forbidden_target_looks_like_a_missing_one() {
