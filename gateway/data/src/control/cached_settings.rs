@@ -4,6 +4,7 @@ use crate::access::Rules;
 use crate::control::subscriber::{Subscriber, parse};
 use crate::control::types::VersioningMode;
 use crate::error::{DomainError, DomainResult};
+use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::{FEED, NO_NULL};
 use hayloft_common::schema::setting::{
@@ -141,6 +142,13 @@ impl Settings {
     pub fn get<S: Setting>(&self) -> DomainResult<Option<S>> {
         parse(&self.row)
     }
+}
+
+/// A bucket without a row has no settings, which is worth caching too.
+pub(super) fn stored_or_empty(sort_key: &[u8], row: Option<SettingsRow>) -> Option<SettingsRow> {
+    row.or_else(|| {
+        Some(SettingsRow { bucket: BucketId(sort_key.try_into().ok()?), ..SettingsRow::default() })
+    })
 }
 
 /// Reads a background job's state from the settings row. Corrupt state is treated as absent, so that it cannot block the job forever.

@@ -104,7 +104,7 @@ impl Control {
             names: Table::new(&rows, cache(), live_row),
             unused_names: TtlCache::new(cache()),
             buckets: Table::new(&rows, cache(), live_row),
-            settings: Table::new(&rows, cache(), settings::stored_or_empty),
+            settings: Table::new(&rows, cache(), cached_settings::stored_or_empty),
             usages: Usages::new(config.control_entries),
             lookups: Semaphore::new(KEY_LOOKUPS),
             index_shards: config.index_shards,

@@ -28,13 +28,6 @@ fn is_empty_notification(number: u16, json: &[u8]) -> bool {
     number == Notification::NUMBER && serde_json::from_slice::<Notification>(json).is_ok_and(|n| n.is_empty())
 }
 
-/// A bucket without a row has no settings, which is worth caching too.
-pub(super) fn stored_or_empty(sort_key: &[u8], row: Option<SettingsRow>) -> Option<SettingsRow> {
-    row.or_else(|| {
-        Some(SettingsRow { bucket: BucketId(sort_key.try_into().ok()?), ..SettingsRow::default() })
-    })
-}
-
 impl Control {
     /// The settings in force, from the cache if possible.
     #[boxed]
