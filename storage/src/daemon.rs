@@ -102,6 +102,9 @@ impl Running {
     /// Stops accepting calls, and waits a bounded time for those in flight.
     #[boxed]
     pub async fn stop(self) {
+        if let Some(plane) = self.node.rows.started_plane() {
+            plane.commit.watchers().invalidations.end_waits();
+        }
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
         if let Err(error) = checkpoint::advance(&self.node, true).await {

@@ -358,3 +358,13 @@ fn a_batch_of_searches_takes_one_round_trip_and_another_for_large_items() {
         }
     });
 }
+
+#[test]
+fn following_a_node_does_not_delay_its_stop() {
+    two_gateways(Encryption::Off).run(|ctx| async move {
+        for host in 0..3 {
+            let ((), took) = round_trips(ctx.world.stop(host)).await;
+            assert!(took < 3.0, "{took:.1} round trips");
+        }
+    });
+}

@@ -16,7 +16,7 @@ const SHARD_KEY_LEN: usize = size_of::<BucketId>() + size_of::<u16>();
 
 pub(crate) struct Invalidations {
     log: Mutex<InvalidationLog>,
-    /// The position of the last urgent change.
+    /// The position of the last urgent change, or `u64::MAX` once the node is stopping.
     urgent: watch::Sender<u64>,
 }
 
@@ -58,8 +58,13 @@ impl Invalidations {
             log.record(topic);
         }
         if is_urgent {
-            self.urgent.set(log.position());
+            self.urgent.send_modify(|last| *last = log.position().max(*last));
         }
+    }
+
+    /// Ends all waits, now and later, because a node that stops waits for its calls.
+    pub(crate) fn end_waits(&self) {
+        self.urgent.set(u64::MAX);
     }
 
     /// Waits for an urgent change after `position`.
