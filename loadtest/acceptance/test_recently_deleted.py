@@ -215,6 +215,19 @@ def test_objects_do_not_go_to_whoever_has_taken_the_name(paris: Machine) -> None
     assert objects(owner, "mine") == files
 
 
+def test_a_bucket_that_was_deleted_twice_returns_with_its_rights_after_they_have_left_the_key(paris: Machine) -> None:
+    s3, files = photos(paris), dict[str, bytes]()
+    for name in "first", "second":
+        files |= put(s3, {name: name.encode()})
+        take_point(paris)
+        erase(s3)
+        s3.delete_bucket(Bucket="photos")
+        # A gateway moves the rights a second after the deletion.
+        time.sleep(4)
+        assert "owners differ" not in restore(paris, "--yes")
+        assert objects(s3) == files
+
+
 def test_ransomware_on_a_disk_that_is_70_percent_full(small: NewMachine) -> None:
     paris = small("paris")
     subprocess.run(["mount", "-o", "remount,size=400m", paris.dir], check=True)

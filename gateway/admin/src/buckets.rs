@@ -3,13 +3,14 @@
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
 use super::{Admin, AdminError, AdminResult, Call, access, aws_json};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
 use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
 use hayloft_common::schema::{self, BucketRow, KeyId, KeyRow, Permissions};
 use hayloft_gateway_api::s3::xml::encode_setting;
-use hayloft_gateway_data::limits::{CONTROL_PROPAGATION, FAN_OUT};
+use hayloft_gateway_data::limits::CONTROL_PROPAGATION;
 use hayloft_gateway_data::store::undo::ensure_point;
 use hayloft_gateway_data::{self as data, Bucket, BucketCounters, DomainError, NewBucket};
 use hayloft_gateway_data::{ControlRows, Freshness};
@@ -23,6 +24,9 @@ use hayloft_proto::message::point::EnsurePoint;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// How many buckets are counted at once. Each count is a small call to every node.
+const CONCURRENT_SIZES: usize = 128;
 
 fn permissions_from_api(permissions: BucketPermissions) -> Permissions {
     Permissions { read: permissions.read, write: permissions.write, owner: permissions.owner }
@@ -69,11 +73,8 @@ impl Admin {
         }
         let mut sizes = Vec::new();
         if call.flag("sizes") {
-            for batch in buckets.chunks(FAN_OUT) {
-                sizes.extend(
-                    futures::future::try_join_all(batch.iter().map(|row| self.bucket_size(row))).await?,
-                );
-            }
+            let reads: Vec<_> = buckets.iter().map(|row| Box::pin(self.bucket_size(row))).collect();
+            sizes = stream::iter(reads).buffered(CONCURRENT_SIZES).try_collect().await?;
         }
         let settings = if call.flag("access") { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {

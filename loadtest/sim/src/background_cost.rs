@@ -256,7 +256,10 @@ fn deleted_buckets_leave_nothing_in_their_key() {
         }
         first.objects.delete_bucket(&first.control.resolve("test-0").await.unwrap()).await.unwrap();
         assert_eq!(listed(second, key).await.0, 39, "a listing shows a deletion at once");
-        assert_eq!(second.control.bucket_listing(Freshness::Latest).await.unwrap().len(), 40);
+        let cached = second.control.key(key).await.unwrap();
+        first.control.create_bucket_as(key, "new").await.unwrap();
+        assert_eq!(second.control.list_buckets_of(&cached).await.unwrap().len(), 40, "and a creation");
+        assert_eq!(second.control.bucket_listing(Freshness::Latest).await.unwrap().len(), 41);
     });
 }
 

@@ -134,23 +134,22 @@ impl Control {
     /// The buckets on which `key` has any permission, under the names it sees, sorted by name.
     #[boxed]
     pub async fn list_buckets_of(&self, key: &KeyRow) -> DomainResult<Vec<BucketEntry>> {
+        // `key` may be cached, and lack a bucket that another gateway has just created. Its buckets are read again only then.
+        let (latest, mut rows) =
+            tokio::try_join!(self.keys.read(key.id.0.as_bytes()), self.permitted_buckets(key))?;
+        let key = latest.as_deref().unwrap_or(key);
+        if permitted(key).any(|(id, _)| !rows.contains_key(&id)) {
+            rows = self.permitted_buckets(key).await?;
+        }
         let mut local: BTreeMap<BucketId, Vec<String>> = BTreeMap::new();
         for (name, alias) in &key.local_aliases {
             if let Some(id) = alias.value {
                 local.entry(id).or_default().push(name.clone());
             }
         }
-        let permitted: Vec<(BucketId, Permissions)> =
-            key.buckets.iter().filter(|(_, p)| p.value.any()).map(|(id, p)| (*id, p.value)).collect();
-        let rows = if permitted.len() <= FAN_OUT {
-            all(permitted.iter().map(|(id, _)| self.buckets.read(&id.0)).collect()).await?
-        } else {
-            let listing = self.buckets.list(Freshness::Latest).await?;
-            permitted.iter().map(|(id, _)| listing.get(&id.0[..]).cloned()).collect()
-        };
         let mut out = Vec::new();
-        for (row, (id, permissions)) in rows.into_iter().zip(permitted) {
-            let Some(row) = row else {
+        for (id, permissions) in permitted(key) {
+            let Some(Some(row)) = rows.get(&id) else {
                 self.has_stale_grants.notify_one();
                 continue;
             };
@@ -159,6 +158,21 @@ impl Control {
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
+    }
+
+    /// The latest row of each bucket on which `key` has any permission; `None` if it is deleted.
+    async fn permitted_buckets(
+        &self,
+        key: &KeyRow,
+    ) -> DomainResult<BTreeMap<BucketId, Option<Arc<BucketRow>>>> {
+        let ids: Vec<BucketId> = permitted(key).map(|(id, _)| id).collect();
+        let rows = if ids.len() <= FAN_OUT {
+            all(ids.iter().map(|id| self.buckets.read(&id.0)).collect()).await?
+        } else {
+            let listing = self.buckets.list(Freshness::Latest).await?;
+            ids.iter().map(|id| listing.get(&id.0[..]).cloned()).collect()
+        };
+        Ok(ids.into_iter().zip(rows).collect())
     }
 
     /// S3's CreateBucket. The key needs the create permission, and gets all permissions on the bucket.
@@ -383,6 +397,10 @@ impl Control {
         .await?;
         Ok(())
     }
+}
+
+fn permitted(key: &KeyRow) -> impl Iterator<Item = (BucketId, Permissions)> {
+    key.buckets.iter().filter(|(_, grant)| grant.value.any()).map(|(id, grant)| (*id, grant.value))
 }
 
 /// The error for creating a bucket whose name is taken. It depends on whether the access key owns the existing bucket.

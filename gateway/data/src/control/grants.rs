@@ -92,11 +92,18 @@ impl Control {
         Ok(change.buckets.len())
     }
 
-    /// As [`Control::list_keys`], with the rights that the keys had on `bucket` even if it is deleted.
+    /// As [`Control::list_keys`], with the rights that the keys had on `buckets` even if those are deleted.
     #[boxed]
-    pub(crate) async fn list_keys_with_grants_on(&self, bucket: BucketId) -> DomainResult<Vec<KeyRow>> {
+    pub(crate) async fn list_keys_with_grants_on(&self, buckets: &[BucketId]) -> DomainResult<Vec<KeyRow>> {
         // The keys are read first, because a grant is saved before it is removed.
         let mut keys = self.list_keys().await?;
+        for bucket in buckets {
+            self.add_saved_grants(&mut keys, *bucket).await?;
+        }
+        Ok(keys)
+    }
+
+    async fn add_saved_grants(&self, keys: &mut [KeyRow], bucket: BucketId) -> DomainResult<()> {
         let mut saved: BTreeMap<String, Lww<Permissions>> = BTreeMap::new();
         let (partition_key, range) = (bucket.to_string(), KeyRange::all());
         let mut query =
@@ -117,11 +124,11 @@ impl Control {
             let Some(next) = page.next else { break };
             query.range = query.range.resume_from(next.as_bytes());
         }
-        for key in &mut keys {
+        for key in keys {
             let Some(mut grant) = saved.remove(&key.id.0) else { continue };
             key.grants().filter(|(id, _)| **id == bucket).for_each(|(_, present)| grant.merge(present));
             key.buckets.insert(bucket, grant);
         }
-        Ok(keys)
+        Ok(())
     }
 }

@@ -20,7 +20,7 @@ pub enum SubscriberKind {
 }
 
 impl SubscriberKind {
-    const ALL: [Self; 2] = [Self::Notification, Self::Replication];
+    pub(super) const ALL: [Self; 2] = [Self::Notification, Self::Replication];
 
     /// The number of the setting that defines subscribers of this kind.
     pub fn setting(self) -> u16 {

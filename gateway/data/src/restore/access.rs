@@ -54,7 +54,7 @@ impl Past {
     /// Whether the objects of the deleted bucket `former` may go to `present` without being asked for: the same keys own both.
     #[boxed]
     pub async fn has_same_owners(&self, former: BucketId, present: BucketId) -> DomainResult<bool> {
-        let keys = self.control.list_keys_with_grants_on(former).await?;
+        let keys = self.control.list_keys_with_grants_on(&[former, present]).await?;
         let ids = |bucket, has_right| {
             keys_with(&keys, bucket, has_right).map(|key| &key.id).collect::<BTreeSet<_>>()
         };
@@ -68,7 +68,7 @@ impl Past {
     /// access settings return.
     #[boxed]
     pub async fn readers(&self, bucket: BucketId, asked: Option<BucketId>) -> DomainResult<Vec<String>> {
-        let keys = self.control.list_keys_with_grants_on(bucket).await?;
+        let keys = self.control.list_keys_with_grants_on(&[bucket]).await?;
         let label = |key: &KeyRow| format!("the key \"{}\" ({})", key.name.value, key.id);
         let mut readers: Vec<_> = keys_with(&keys, bucket, |it| it.read || it.owner).map(label).collect();
         let mut all = vec![self.control.read_settings(bucket).await?.row.clone()];

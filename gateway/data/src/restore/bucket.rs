@@ -101,7 +101,7 @@ impl Past {
             .await?
             .ok_or_else(|| DomainError::NoSuchBucket { name: former.to_string() })?;
         let (settings, last) = (self.settings_of(former).await?, last.settings_of(former).await?);
-        let (control, keys) = (&self.control, self.control.list_keys_with_grants_on(former).await?);
+        let (control, keys) = (&self.control, self.control.list_keys_with_grants_on(&[former]).await?);
         let id = control
             .create_bucket(NewBucket { index_shards: Some(row.index_shards), ..NewBucket::default() })
             .await?

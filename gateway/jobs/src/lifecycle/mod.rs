@@ -69,7 +69,7 @@ impl Worker<Gateway> for LifecycleRules {
     }
 
     fn start_jitter(&self) -> Duration {
-        POLL_INTERVAL
+        Duration::from_mins(1)
     }
 
     fn wakeup(&self, gateway: &Gateway) -> impl Future<Output = ()> + Send {
