@@ -137,9 +137,9 @@ class Client:
         each(add, numbers)
 
     def idle(self) -> Json:
-        """Alerts survey the feeds once a minute, and a survey of new buckets must have ended."""
-        self.received(90)
-        month = self.received(120) / (120 / self.scale) * MONTH_SECONDS
+        """Alerts read each new feed once, in the next minutes. The median leaves that out."""
+        self.received(60)
+        month = statistics.median(self.received(60) for _ in range(3)) / (60 / self.scale) * MONTH_SECONDS
         lists = {"status": lambda: self.hayloft("status"), "list": self.s3.list_buckets}
         lists["console"] = lambda: (self.admin("ListBuckets?access=true"), self.admin("ListKeysInfo"))
         return {"month_bytes": month} | {f"{name}_ms": median_ms(action) for name, action in lists.items()}

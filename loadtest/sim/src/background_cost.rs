@@ -167,7 +167,9 @@ fn idle_subscribers_wake_for_an_event_also_after_an_outage() {
             let counts = ctx.counts.lock().clone();
             assert!(counts["webhook: event"] >= events && counts["replication: put"] >= events, "{counts:?}");
             assert_eq!(consumers.received_events() as u64, events);
-            restarted.into_iter().for_each(|host| world.start(host));
+            if let Some(host) = restarted {
+                world.start(host);
+            }
         }
     });
 }
@@ -297,7 +299,7 @@ fn versions_are_deleted_in_few_round_trips() {
         quiet::enable_versioning(ctx).await;
         let bucket = &first.control.resolve(BUCKET).await.unwrap();
         each(1000, async |n| {
-            drop(quiet::put(ctx, 0, &n.to_string(), 10, None, Duration::ZERO).await.unwrap())
+            drop(quiet::put(ctx, 0, &n.to_string(), 10, None, Duration::ZERO).await.unwrap());
         })
         .await;
         let keys = (0..1000).map(|n| Deletion { key: n.to_string(), ..Deletion::default() }).collect();

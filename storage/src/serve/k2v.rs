@@ -177,7 +177,7 @@ impl Service {
             K2vEntryRow::Hash(hash) => entry.sort_key.len() + size_of_val(hash),
         };
         if page.entries.iter().map(size).sum::<usize>() > max_bytes {
-            page.next = std::mem::take(&mut page.entries).first().map(|first| first.sort_key.to_vec().into());
+            page.next = std::mem::take(&mut page.entries).first().map(|first| first.sort_key.clone().into());
         }
         let rows = page.entries.iter().filter_map(|entry| match &entry.row {
             K2vEntryRow::Row(row) => Some(&row[..]),

@@ -75,7 +75,7 @@ impl Control {
         match row {
             Some(_) => self.unused_names.remove(&entry),
             None => {
-                self.unused_names.put_proved(proof, Table::<AliasRow>::topic(entry.0.as_bytes()), entry, ())
+                self.unused_names.put_proved(proof, Table::<AliasRow>::topic(entry.0.as_bytes()), entry, ());
             }
         }
         Ok(row.and_then(|row| row.target.value))

@@ -53,7 +53,7 @@ pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
             checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS)),
         },
     );
-    delivery.start_worker(gateway, trim::FeedTrim::new(options));
+    delivery.start_worker(gateway, trim::FeedTrim::new(gateway.env(), options));
     delivery
 }
 

@@ -127,7 +127,7 @@ impl K2v {
     ) -> Result<Option<RangePage>, K2vError> {
         let reader =
             Reader { max_bytes: Some(max_bytes), ..self.reader(bucket, &query.partition_key, monotonic) };
-        self.unless_over_limit(reader.range(query)).await
+        self.unless_over_limit(Box::pin(reader.range(query))).await
     }
 
     async fn unless_over_limit<T>(
