@@ -1,7 +1,7 @@
 //! Tracks what has changed on the storage nodes, so that a gateway reads nothing twice (`common/docs/design.md`, "Invalidation").
 //!
 //! The gateway follows each node's log of changes (`follower`), and copies them into a log of its own. A position in that log then dates a
-//! read: a [`Proof`] shows that a read of control rows would still give the same result, and a [`Mark`] that an index shard is as it was.
+//! read: a `Proof` shows that a read of control rows would still give the same result, and a [`Mark`] that an index shard is as it was.
 
 mod follower;
 mod mark;
