@@ -5,6 +5,7 @@
 
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::tables::Overlay;
+use crate::workers::support::block_copies::queue_for_resync;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
@@ -56,8 +57,14 @@ impl Service {
             return true;
         }
         let read = self.read_verified(block).await;
-        read.inspect_err(|error| tracing::debug!(%block, %error, "cannot confirm a share"))
-            .is_ok_and(|held| held.covers(minimum))
+        if let Err(error) = &read {
+            tracing::debug!(%block, %error, "cannot confirm a share");
+            // The caller keeps its whole copy until this share is intact, and no client may ever read the share and report it.
+            if let Err(error) = queue_for_resync(&self.background, vec![block]).await {
+                tracing::debug!(%block, %error, "cannot queue a share for repair");
+            }
+        }
+        read.is_ok_and(|held| held.covers(minimum))
     }
 
     async fn read_verified(&self, block: Hash) -> Result<Share, RpcError> {
