@@ -50,18 +50,8 @@ def median_ms(action: Callable[[], object], times: int = 5) -> float:
 
 class Client:
     def __init__(self, endpoint: Endpoint, token_file: str, smoke: bool) -> None:
-        import boto3
-        from botocore.config import Config
-
         self.endpoint, self.token_file, self.scale = endpoint, token_file, 100 if smoke else 1
-        self.s3 = boto3.client(
-            "s3",
-            endpoint_url=endpoint.url,
-            region_name=endpoint.region,
-            aws_access_key_id=endpoint.access_key,
-            aws_secret_access_key=endpoint.secret_key,
-            config=Config(max_pool_connections=48, proxies={}),
-        )
+        self.s3 = endpoint.s3_client(max_pool_connections=48)
         self.admin("UpdateKey?id=" + endpoint.access_key, {"allow": {"createBucket": True}})
 
     def hayloft(self, *arguments: str) -> None:

@@ -91,6 +91,20 @@ class Endpoint:
         sent, received, seconds = map(float, output.split())
         return (sent + received) / seconds / 1e6
 
+    def s3_client(self, **options: object) -> Any:
+        """A boto3 client with these options of botocore's `Config`."""
+        import boto3  # The other measurements need only the standard library.
+        from botocore.config import Config
+
+        return boto3.client(
+            "s3",
+            endpoint_url=self.url,
+            region_name=self.region,
+            aws_access_key_id=self.access_key,
+            aws_secret_access_key=self.secret_key,
+            config=Config(proxies={}, **options),
+        )
+
 
 @dataclass(frozen=True)
 class Local:

@@ -34,19 +34,8 @@ class Reads:
     """Reads through one gateway."""
 
     def __init__(self, endpoint: Endpoint, homes: Sequence[int], smoke: bool) -> None:
-        import boto3
-        from botocore.config import Config
-
         self.endpoint, self.homes, self.smoke = endpoint, homes, smoke
-        config = Config(max_pool_connections=32, proxies={}, request_checksum_calculation="when_required")
-        self.s3 = boto3.client(
-            "s3",
-            endpoint_url=endpoint.url,
-            region_name=endpoint.region,
-            aws_access_key_id=endpoint.access_key,
-            aws_secret_access_key=endpoint.secret_key,
-            config=config,
-        )
+        self.s3 = endpoint.s3_client(max_pool_connections=32, request_checksum_calculation="when_required")
 
     def sent(self) -> int:
         by_home = traffic().sent
