@@ -171,7 +171,8 @@ impl Volume {
         if self.health().accepts_deletions() {
             let (stored, limit) = (self.usage.lock().allocated_bytes(), &self.config.space_limit);
             let needs = Needs { stored, working: 0, host: limit.limit().zip(limit.free()) };
-            if self.reserve.maintain(needs, &self.budget) {
+            if limit.count_growth(|| self.reserve.own_bytes(), || self.reserve.maintain(needs, &self.budget))
+            {
                 self.refresh();
             }
         }

@@ -68,7 +68,8 @@ impl SpaceLimit {
 
     /// Whether new data that may use `allowance` of the space for small objects fits.
     fn admits_data(&self, limit: u64, allowance: u64) -> bool {
-        if self.used() >= limit {
+        // A measurement may count a block in flight twice, which must not take the allowance away for good.
+        if self.used().saturating_sub(self.in_flight.load(Relaxed)) >= limit {
             self.is_exhausted.store(true, Relaxed);
         }
         !self.is_exhausted.load(Relaxed) && self.used() < large_data_limit(limit) + allowance
@@ -110,6 +111,14 @@ impl SpaceLimit {
             self.blocks.fetch_add(bytes, Relaxed);
             BlockClaim { in_flight: &self.in_flight, bytes }
         })
+    }
+
+    /// Runs the periodic check of a reserve file, and counts the file's growth at once. Large data would otherwise take the same space until the
+    /// next measurement, and the two together the allowance.
+    pub(crate) fn count_growth<T>(&self, held_bytes: impl Fn() -> u64, check: impl FnOnce() -> T) -> T {
+        let (before, result) = (held_bytes(), check());
+        self.metadata.fetch_add(held_bytes().saturating_sub(before), Relaxed);
+        result
     }
 
     /// Counts new rows, unless the limit is reached. Returns whether they may be written.
@@ -185,6 +194,21 @@ mod tests {
         drop(claims);
         space.update(Some(limit), written, 0);
         assert!(space.is_reached() && space.used() == written && space.claim_rows(200));
+    }
+
+    #[test]
+    fn neither_a_growing_reserve_file_nor_a_block_counted_twice_takes_the_allowance() {
+        let (space, limit, block) = (SpaceLimit::default(), 200_000_000, 1 << 20);
+        let (held, mut written) = (std::cell::Cell::new(0), 190_000_000);
+        space.update(Some(limit), written, 0);
+        space.count_growth(|| held.get(), || held.set(3 << 20));
+        let claims: Vec<_> = std::iter::from_fn(|| space.claim_block(block)).collect();
+        written += block * claims.len() as u64;
+        space.update(Some(limit), written, held.get());
+        assert!(space.claim_block(block).is_none());
+        drop(claims);
+        space.update(Some(limit), written + block, held.get());
+        assert!(space.claim_rows(200));
     }
 
     #[test]
