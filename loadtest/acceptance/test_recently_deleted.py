@@ -245,9 +245,11 @@ def test_ransomware_on_a_disk_that_is_70_percent_full(small: NewMachine) -> None
 
     wait_for(lambda: "restore that first" in advice(), 90)
     assert 'overwritten in the bucket "photos", under "family/"' in advice() and "release --all" not in advice()
-    release = shlex.split(re.findall("`hayloft (recovery-points release --after [^`]*)`", advice())[0])
     restore(paris, "--at", when, "--exact", "--yes")
     assert objects(s3) == files
+    # Long enough for the node to report the attack's data as deleted.
+    time.sleep(10)
+    release = shlex.split(re.findall("`hayloft (recovery-points release --after [^`]*)`", advice())[0])
     paris.ctl(*release, "--yes", "--recovery-key-file", paris.recovery_key)
     wait_for(lambda: shutil.disk_usage(paris.dir).free > 80 * MIB, 90)
     wait_for(lambda: is_accepted(s3.put_object, "new", Body=os.urandom(40 * MIB)))
