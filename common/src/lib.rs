@@ -26,6 +26,7 @@ pub mod frames;
 pub mod guesses;
 pub mod hash;
 pub mod id;
+pub mod installation;
 mod json_schema;
 pub mod k2v;
 pub mod layout;

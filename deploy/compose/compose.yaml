@@ -13,6 +13,9 @@ services:
     security_opt: ["no-new-privileges:true"]
     # Running requests finish, and then the node closes its metadata engine.
     stop_grace_period: 90s
+    # See deploy/sysctl/60-hayloft.conf. The host's setting does not reach a container.
+    sysctls:
+      net.ipv4.tcp_slow_start_after_idle: 0
     ports:
       - "3900:3900" # S3
       - "3901:3901" # other members
@@ -24,6 +27,7 @@ services:
       HAYLOFT_SECRET_KEY: ${HAYLOFT_SECRET_KEY:-}
       HAYLOFT_BUCKETS: ${HAYLOFT_BUCKETS:-}
       HAYLOFT_PUBLIC_ADDRESS: ${HAYLOFT_PUBLIC_ADDRESS:-}
+      HAYLOFT_PUBLIC_URL: ${HAYLOFT_PUBLIC_URL:-}
       HAYLOFT_JOIN_TOKEN: ${HAYLOFT_JOIN_TOKEN:-}
       HAYLOFT_CAPACITY: ${HAYLOFT_CAPACITY:-}
     volumes:

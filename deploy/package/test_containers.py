@@ -80,7 +80,8 @@ class Container:
 def image() -> Iterator[str]:
     (archive,) = DIST.glob("*.image.tar")
     podman("network", "create", "--disable-dns", NETWORK)
-    yield podman("load", "--quiet", f"--input={archive}").split()[-1]
+    podman("load", "--quiet", f"--input={archive}")
+    yield "hayloft"
     for name in podman("ps", "--all", "--format={{.Names}}", f"--filter=name={NETWORK}").split():
         print(name, podman("logs", name)[-3000:])
         podman("rm", "--force", "--time=0", name)
@@ -91,7 +92,7 @@ def image() -> Iterator[str]:
 def test_every_file_of_the_release_has_its_checksum() -> None:
     sums = dict(reversed(line.split()) for line in (DIST / "SHA256SUMS").read_text().splitlines())
     assert sums == {f.name: hashlib.sha256(f.read_bytes()).hexdigest() for f in DIST.iterdir() if f.name != "SHA256SUMS"}
-    assert sorted(name.rsplit(".", 1)[1] for name in sums) == ["deb", "gz", "tar"]
+    assert sorted(name.rsplit(".", 1)[1] for name in sums) == ["deb", "gz", "json", "tar", "tgz"]
     with tarfile.open(next(DIST.glob("*.image.tar"))) as archive:
         assert "manifest.json" in archive.getnames(), "`docker load` needs it"
 
@@ -186,16 +187,8 @@ def test_the_archives_load_tester_rehearses_in_its_image(tmp_path: pathlib.Path)
     subprocess.run(["tar", "-xf", next(DIST.glob("*.tar.gz")), "--strip-components=1"], cwd=tmp_path, check=True)
     programs = [tmp_path / "hayloft", stage / "loadtest", tmp_path / "hayloft-loadtest"]
     subprocess.run([deploy / "scripts/image.sh", *programs], check=True)
-    contexts = [f"--build-context={name}={stage}" for name in ("build", "build-loadtest")]
-    podman(
-        "build",
-        "--pull=never",
-        *contexts,
-        "--target=loadtest",
-        f"--file={deploy}/compose/Containerfile",
-        f"--tag={tag}",
-        str(stage),
-    )
+    recipe = deploy.parent / "loadtest/Containerfile"
+    podman("build", "--pull=never", f"--build-context=build={stage}", f"--file={recipe}", f"--tag={tag}", str(stage))
     (documented,) = re.findall(r"--device .*unconfined", (deploy.parent / "loadtest/README.md").read_text())
     run = ["run", "--rm", "--network=none", LIMITS[0], LIMITS[2], f"--volume={tmp_path}:/out"]
     try:

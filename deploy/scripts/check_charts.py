@@ -5,6 +5,7 @@ Helm lints and renders the chart, and the result is validated against Kubernetes
 Nomad, if installed, validates the job except for its Docker settings.
 """
 
+import json
 import pathlib
 import shutil
 import subprocess
@@ -30,7 +31,8 @@ SETTINGS: list[list[str]] = [
 # Nomad's default is 300 MB, which a gateway's waiting K2V polls alone can fill.
 MIN_NOMAD_MEMORY = {"storage": 512, "gateway": 1024, "server": 1536}
 READY = {"path": "/health/ready", "port": "admin"}
-SHARED_SECRET = ["--set", "membership=secret"]
+SHARED_SECRET = ["--set", "membership=secret,existingSecret=shared"]
+ROSTER = ["--set", "server.existingSecret=admin"]
 
 
 def helm(*arguments: str) -> str:
@@ -74,10 +76,58 @@ def check_server(*settings: str) -> None:
     assert variables["HAYLOFT_MEMBERS"] == ",".join(addresses), variables
     assert container["command"][:2] == ["hayloft", "server"] and "rpc_secret" not in str(objects)
     assert container["readinessProbe"]["httpGet"] == READY
+    assert container["startupProbe"]["httpGet"]["path"] == "/health/started"
+
+
+def check_secrets() -> None:
+    """A render without a cluster, as in Argo CD, is the same every time, or names what to set."""
+    for settings, value in [([], "set server.existingSecret"), (["--is-upgrade"], "set existingSecret")]:
+        refusal = subprocess.run(["helm", "template", "hay", CHART, *settings], capture_output=True, text=True)
+        assert refusal.returncode and value in refusal.stderr, refusal
+    for settings in (ROSTER, SHARED_SECRET):
+        assert render(*settings) == render(*settings)
+
+
+def check_platform_settings(*settings: str) -> None:
+    """Each setting reaches every pod of its section."""
+    placement = {
+        "nodeSelector": {"disk": "large"},
+        "tolerations": [{"key": "storage", "operator": "Exists"}],
+        "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"}],
+    }
+    volume, mount = {"name": "ca", "configMap": {"name": "ca"}}, {"name": "ca", "mountPath": "/ca"}
+    section = placement | {"podAnnotations": {"a": "1"}, "extraVolumes": [volume], "extraVolumeMounts": [mount]}
+    values = {name: section for name in ("storage", "server", "gateway")} | {
+        "imagePullSecrets": [{"name": "registry"}],
+        "service": {"type": "LoadBalancer", "annotations": {"b": "2"}},
+        "ingress": {"enabled": True, "host": "s3.example.org", "consoleHost": "console.example.org", "tlsSecret": "tls"},
+        "serviceMonitor": {"enabled": True},
+    }
+    objects = render(*settings, *(f"--set-json={name}={json.dumps(value)}" for name, value in values.items()))
+    monitor = only(objects, "ServiceMonitor")
+    for o in objects:
+        if o is not monitor:
+            kubernetes_validate.validate(o, KUBERNETES, strict=True)
+    for pod in (o["spec"]["template"] for o in objects if o["kind"] in ("StatefulSet", "Deployment")):
+        spec, (container,) = pod["spec"], pod["spec"]["containers"]
+        assert spec.items() >= placement.items() and spec["imagePullSecrets"] == values["imagePullSecrets"], spec
+        assert (
+            pod["metadata"]["annotations"] == {"a": "1"} and volume in spec["volumes"] and mount in container["volumeMounts"]
+        )
+        url = {"name": "HAYLOFT_PUBLIC_URL", "value": "https://s3.example.org"}
+        assert container["name"] == "storage" or url in container["env"], container
+    services = {o["metadata"]["name"]: o for o in objects if o["kind"] == "Service"}
+    assert [name for name, o in services.items() if o["spec"].get("type") == "LoadBalancer"] == ["hay"]
+    for rule in only(objects, "Ingress")["spec"]["rules"]:
+        backend = rule["http"]["paths"][0]["backend"]["service"]
+        assert backend["port"]["name"] in [port["name"] for port in services[backend["name"]]["spec"]["ports"]]
+    scraped = [o for o in services.values() if o["metadata"].get("labels") == monitor["spec"]["selector"]["matchLabels"]]
+    ports = {port["name"] for o in scraped for port in o["spec"]["ports"]}
+    assert ports >= {endpoint["port"] for endpoint in monitor["spec"]["endpoints"]}, ports
 
 
 def check_pool(nodes: int, *options: str) -> None:
-    objects = render("--set", f"storage.nodes={nodes},gateway.poolSecret=pool,gateway.maxReplicas=5", *options)
+    objects = render("--set", f"storage.nodes={nodes},gateway.poolSecret=pool,gateway.maxReplicas=5", *ROSTER, *options)
     for o in objects:
         kubernetes_validate.validate(o, KUBERNETES, strict=True)
     names = [(o["kind"], o["metadata"]["name"]) for o in objects]
@@ -92,7 +142,7 @@ def check_upgrades() -> None:
     """Kubernetes refuses to change a Job's pod template, so the name must change exactly when the template does."""
     installed = only(render(*SHARED_SECRET), "Job")
     for setting in ("image=hayloft:next", "storage.nodes=4", "existingSecret=mine", "gateway.replicas=3"):
-        job = only(render("--is-upgrade", "--set", setting), "Job")
+        job = only(render("--is-upgrade", *SHARED_SECRET, "--set", setting), "Job")
         assert (job["metadata"]["name"] == installed["metadata"]["name"]) == (job["spec"] == installed["spec"]), setting
     assert len(only(render(*SHARED_SECRET, release="h" * 53), "Job")["metadata"]["name"]) <= 63
 
@@ -120,9 +170,9 @@ def check_job(job: pathlib.Path, task_with_s3: str, variable: str) -> None:
 def main() -> None:
     if not shutil.which("helm"):
         sys.exit("helm is not on PATH: install it, or run `deploy/scripts/test.sh charts`, which gets it from conda-forge")
-    print(helm("lint", "--strict", CHART))
+    print(helm("lint", "--strict", CHART, *ROSTER))
     for settings in SETTINGS:
-        objects = render("--is-upgrade", *settings)
+        objects = render("--is-upgrade", "--set", "existingSecret=shared", *settings)
         check_objects(objects)
         print(f"{len(objects)} objects are right with {settings}")
     check_upgrades()
@@ -131,7 +181,10 @@ def main() -> None:
     check_pool(0, "--is-upgrade")
     check_pool(3, "--is-upgrade")
     kubernetes_validate.validate(yaml.safe_load((DEPLOY / "examples/sidecar.yaml").read_text()), KUBERNETES, strict=True)
-    check_server()
+    check_secrets()
+    check_platform_settings(*SHARED_SECRET)
+    check_platform_settings(*ROSTER, "--set", "gateway.poolSecret=pool")
+    check_server(*ROSTER)
     check_server("--is-upgrade", "--set", "membership=roster,storage.nodes=5,server.existingSecret=mine")
     check_job(DEPLOY / "nomad/hayloft.nomad.hcl", "server", 'members=["192.0.2.1", "192.0.2.2", "192.0.2.3"]')
     check_job(DEPLOY / "nomad/shared-secret.nomad.hcl", "gateway", 'nodes=["a.example.org:3901", "b.example.org:3901"]')

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Builds the files of a release into target/dist: an archive, a Debian package and an image for each architecture, and SHA256SUMS.
+# Builds the files of a release into target/dist: for each architecture an archive, a Debian package, an image and a bill of
+# materials; the Helm chart; and SHA256SUMS. HAYLOFT_PUBLISHED_IMAGE is the name under which publish.sh will push the image. The chart and
+# the program's invitations then use it.
 #
 #   deploy/scripts/release.sh           amd64 and arm64, on an amd64 machine
 #   deploy/scripts/release.sh amd64     one of them
 #   deploy/scripts/release.sh --quick   only to test this script: this machine's architecture, with the program that tests use
 #
-# It needs podman, binutils, and the tools that package.sh names. Run it on Debian 12: it refuses a program that needs a newer glibc.
+# It needs podman, binutils, Python, and the tools that package.sh names. Run it on Debian 12: it refuses a program that needs a newer glibc.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
@@ -62,10 +64,18 @@ for architecture in "${architectures[@]}"; do
     tar --create --gzip --owner=0 --group=0 --sort=name --file "$out/$name.tar.gz" --directory "$work" "$name"
 
     deploy/scripts/image.sh "$program" "$files/stage/image"
+    # Docker, Podman and Kubernetes all find these names as `hayloft` and `hayloft:VERSION`.
+    names=(docker.io/library/hayloft:{"$version",latest})
     podman build --quiet --pull=never --platform "linux/$architecture" --build-context "build=$files/stage" \
-        --file deploy/compose/Containerfile --tag "hayloft:$version-$architecture" "$files/stage" >/dev/null
-    podman save --quiet --format docker-archive --output "$out/$name.image.tar" "hayloft:$version-$architecture"
+        --file deploy/compose/Containerfile "${names[@]/#/--tag=}" "$files/stage" >/dev/null
+    podman save --quiet --format docker-archive --output "$out/$name.image.tar" "${names[@]}"
+    python3 deploy/scripts/sbom.py "$architecture" >"$out/$name.cdx.json"
 done
+
+mkdir "$work/chart"
+cp -r deploy/helm "$work/chart/hayloft"
+sed -i "s|^image: .*|image: ${HAYLOFT_PUBLISHED_IMAGE:-hayloft}:$version|" "$work/chart/hayloft/values.yaml"
+tar --create --gzip --owner=0 --group=0 --sort=name --file "$out/hayloft-$version.tgz" --directory "$work/chart" hayloft
 
 (cd $out && sha256sum -- * >"$work/SHA256SUMS")
 mv "$work/SHA256SUMS" $out/

@@ -57,30 +57,27 @@ unpack_proxies() {
     done
 }
 
+# Installs the Debian packages of the programs that are missing. Each is PROGRAM, or PROGRAM:PACKAGE.
+debian_tools() {
+    local tool missing=()
+    for tool; do
+        PATH=$PATH:/usr/sbin command -v "${tool%:*}" >/dev/null || missing+=("${tool#*:}")
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || fail "install ${missing[*]}, then run this again"
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
+}
+
 client_tools() {
     step "tools of the acceptance tests"
-    local missing=()
-    for tool in rclone s3cmd restic pebble strace npm; do
-        command -v $tool >/dev/null || missing+=("$tool")
-    done
+    local tools=(rclone s3cmd restic pebble strace npm)
     # The routers of the tests with several homes, and a load balancer. Installing them enables no firewall, and opens no port.
-    for tool in nft:nftables conntrack:conntrack ip:iproute2 haproxy:haproxy; do
-        PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
-    done
+    tools+=(nft:nftables conntrack ip:iproute2 haproxy)
     # File systems with quotas, snapshots and branches.
-    for tool in mkfs.btrfs:btrfs-progs mkfs.ext4:e2fsprogs mergerfs:mergerfs; do
-        PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
-    done
-    command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)
-    if [ ${#missing[@]} -gt 0 ]; then
-        if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-            apt-get update -qq
-            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
-        else
-            echo "install ${missing[*]}, then run this again" >&2
-            exit 1
-        fi
-    fi
+    tools+=(mkfs.btrfs:btrfs-progs mkfs.ext4:e2fsprogs mergerfs)
+    command -v chromium >/dev/null || tools+=(chromium-headless-shell)
+    debian_tools "${tools[@]}"
     unpack_proxies
     python_tools requirements.txt
 }
@@ -116,20 +113,17 @@ opentofu() {
     export HAYLOFT_TOFU HAYLOFT_TOFU_PLUGINS
 }
 
-# Finds promtool and Helm on PATH; installs Helm from conda-forge into $1 if it is missing.
-chart_tools() {
-    # conda-forge's package of Prometheus has only the server.
-    if ! command -v promtool >/dev/null; then
-        echo "promtool is not on PATH: install Prometheus from its releases or your distribution (Debian: prometheus)" >&2
-        exit 1
-    fi
-    command -v helm >/dev/null && return
-    if [ ! -x "$1/bin/helm" ]; then
-        if ! command -v micromamba >/dev/null; then
-            echo "install micromamba, or put helm on PATH" >&2
-            exit 1
-        fi
-        micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-helm=4.2.0
-    fi
+# Puts the programs of the conda-forge packages $3... on PATH, by way of the directory $1, unless the program $2 is already there.
+conda_tools() {
     PATH=$PATH:$1/bin
+    command -v "$2" >/dev/null && return
+    command -v micromamba >/dev/null || fail "install micromamba, or put the programs of ${*:3} on PATH"
+    micromamba create --yes --quiet --prefix "$1" --channel conda-forge "${@:3}"
+}
+
+chart_tools() { conda_tools "$1" actionlint kubernetes-helm=4.2.0 actionlint=1.7.12; }
+
+kubernetes_tools() {
+    conda_tools "$1" kube-apiserver kubernetes-{server,node,client}=1.34.3 etcd=3.4.16 coredns=1.8.4
+    debian_tools containerd runc iptables ip:iproute2 /usr/lib/cni/bridge:containernetworking-plugins
 }

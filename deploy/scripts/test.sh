@@ -13,13 +13,14 @@
 #   deploy/scripts/test.sh long       the acceptance tests that build foreign SDKs or run for minutes
 #   deploy/scripts/test.sh simulator  500 new seeds of the simulator, optimised, and more of each workload
 #   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a nightly compiler
-#   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and runs the image and the guide; needs root, podman, runc and iptables
+#   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and publishes and runs the image and the guide; needs root, podman, runc and iptables
+#   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, podman and micromamba
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh porcupine  two histories of real processes under faults, checked by Porcupine; needs Go
 #   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.5; upgrades a cluster under load from each, and back
-#   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
+#   deploy/scripts/test.sh charts     the Helm chart, the Nomad job, the workflows and the alerts; needs promtool, and micromamba or helm and actionlint
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible, Iceberg and Delta Lake; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     migration, export and replication with the real Garage, MinIO and SeaweedFS; needs them and mc on PATH, or micromamba
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
@@ -85,7 +86,7 @@ lint_rust() {
 lint_scripts() {
     step "lints of Python and JavaScript"
     .venv/bin/ruff check --no-cache
-    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py loadtest/acceptance/benchmarks
+    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts,sbom}.py loadtest/acceptance/benchmarks
     # The console's scripts are served as they are; only their checks need anything installed.
     npm install --silent --no-package-lock --no-audit --no-fund --prefix gateway/console
     npm run --silent check --prefix gateway/console
@@ -172,7 +173,7 @@ fuzz() {
 # A suite that fails does not stop the others, because a rerun takes hours.
 release_suites() {
     local suite failed=()
-    for suite in dependencies charts long upgrade processes porcupine moving apps rust-sdk packages arm64 fuzz simulator; do
+    for suite in dependencies charts long upgrade processes porcupine moving apps rust-sdk packages kubernetes arm64 fuzz simulator; do
         step $suite
         deploy/scripts/test.sh $suite || failed+=("$suite")
     done
@@ -207,8 +208,18 @@ release) release_suites ;;
 packages)
     deploy/scripts/release.sh --quick
     client_tools
+    chart_tools "$PWD/target/helm"
+    debian_tools docker-registry
     step "package and image"
-    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore deploy/package/test_arm64.py
+    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore-glob '*/test_arm64.py' --ignore-glob '*/test_kubernetes.py'
+    ;;
+kubernetes)
+    deploy/scripts/release.sh --quick
+    python_tools requirements.txt
+    chart_tools "$PWD/target/helm"
+    kubernetes_tools "$PWD/target/kubernetes"
+    step "the chart on Kubernetes"
+    deploy/package/kubernetes.sh target/dist/*.image.tar .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package/test_kubernetes.py "$@"
     ;;
 arm64)
     step "package for arm64"
@@ -266,7 +277,11 @@ charts)
     make_venv
     .venv/bin/pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0 python-hcl2==8.3.0
     .venv/bin/python deploy/scripts/check_charts.py
+    step "workflows"
+    actionlint .github/workflows/*.yml
     step "alerts"
+    # conda-forge's package of Prometheus has only the server.
+    command -v promtool >/dev/null || fail "promtool is not on PATH: install Prometheus from its releases or your distribution (Debian: prometheus)"
     promtool check rules deploy/monitoring/hayloft.rules.yml
     ;;
 dependencies)

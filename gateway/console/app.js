@@ -4,9 +4,10 @@ import { ask, Refused } from "./api.js";
 import { h, replace } from "./dom.js";
 import { banner, watchHealth } from "./health.js";
 import { icon, logo } from "./icons.js";
+import { installation } from "./installation.js";
 import { ROUTES } from "./routes.js";
 import { showSignIn } from "./sign-in.js";
-import { failure, iconButton, loading, pageHeader } from "./ui.js";
+import { failure, iconButton, loading, messageOf, pageHeader } from "./ui.js";
 import { uploads } from "./upload.js";
 
 /**
@@ -14,6 +15,10 @@ import { uploads } from "./upload.js";
  * @property {boolean} signedIn
  * @property {boolean} singleSignOn
  * @property {boolean} isPrivate whether the connection uses TLS or stays on this machine
+ * @property {boolean} isPackage
+ * @property {string} commandPrefix what an operator types before `hayloft`
+ * @property {boolean} hasAdminToken whether commands work on this gateway's machine
+ * @property {string} image for a new machine
  * @property {string} name
  * @property {string | null} accessKeyId if the user signed in with one
  * @property {string[]} scope the endpoints of the admin API that the user may call, or `*`
@@ -33,6 +38,7 @@ import { uploads } from "./upload.js";
 const SIGNED_IN_HINT = "hayloft signed in";
 /** Before a page is loaded again because the gateway could not be reached. */
 const RETRY_DELAY = 5000;
+const LINK_PREFIX = "#sign-in=";
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 const main = h("main", { id: "main", tabindex: "-1" });
@@ -151,25 +157,36 @@ async function route() {
 
 /**
  * @param {Session} user
- * @param {boolean} [hasEnded] whether the user's session ended while in use
+ * @param {string} [reason] why the user must sign in again
  */
-function signIn(user, hasEnded = false) {
+function signIn(user, reason) {
   leavePage();
   stopHealth?.();
   localStorage.removeItem(SIGNED_IN_HINT);
-  showSignIn(app, user, hasEnded, start);
+  showSignIn(app, user, reason, start);
+}
+
+/** Uses the sign-in link in the address, if there is one. Returns why it was refused. */
+async function followLink() {
+  if (!location.hash.startsWith(LINK_PREFIX)) return undefined;
+  const link = location.hash.slice(LINK_PREFIX.length);
+  history.replaceState(null, "", "#/");
+  window.early.clear();
+  return ask("session", "POST", { link }).then(() => undefined, messageOf);
 }
 
 async function start() {
+  const refusal = await followLink();
   /** @type {Session} */
   const user = await ask("session");
   session = user;
+  Object.assign(installation, { isPackage: user.isPackage, commandPrefix: user.commandPrefix });
   if (user.signedIn) {
     localStorage.setItem(SIGNED_IN_HINT, "yes");
     showShell(user);
     await route();
   } else {
-    signIn(user);
+    signIn(user, refusal);
   }
   window.early.clear();
 }
@@ -177,12 +194,13 @@ async function start() {
 addEventListener("hashchange", ({ oldURL, newURL }) => {
   const [before, after] = [oldURL, newURL].map((url) => new URL(url).hash.split("?")[0] ?? "");
   const isHandledByPage = before === after && ROUTES[after?.split("/")[1] ?? ""]?.ownsQuery;
-  if (!isHandledByPage) route();
+  if (after?.startsWith(LINK_PREFIX)) location.reload();
+  else if (!isHandledByPage) route();
 });
 addEventListener("signed-out", () => {
   if (!session?.signedIn) return;
   session.signedIn = false;
-  signIn(session, true);
+  signIn(session, "Your session has ended. Sign in again.");
 });
 addEventListener("beforeunload", (event) => {
   if (uploads.isBusy()) event.preventDefault();

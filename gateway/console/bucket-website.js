@@ -2,6 +2,7 @@
 
 import { editDocument } from "./bucket-documents.js";
 import { h } from "./dom.js";
+import { setting } from "./installation.js";
 import { count } from "./format.js";
 import { ask, badge, button, card, copyable, empty, facts, manualLink, notice } from "./ui.js";
 
@@ -15,8 +16,8 @@ export function websiteAddress({ website }, name) {
     return notice(
       "warn",
       "This gateway does not serve websites. Set ",
-      h("code", {}, "[s3_web] bind_addr"),
-      " in its configuration. ",
+      setting("s3_web.bind_addr"),
+      ". ",
       manualLink("s3#websites"),
     );
   }

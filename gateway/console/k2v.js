@@ -2,6 +2,7 @@
 
 import { Refused, read } from "./api.js";
 import { h, replace } from "./dom.js";
+import { setting } from "./installation.js";
 import { count, size } from "./format.js";
 import { icon } from "./icons.js";
 import { exists, readIndex, readItem, readItems } from "./k2v-api.js";
@@ -266,7 +267,7 @@ export async function showK2v(place, session, [bucket, partitionKey]) {
   ];
   place.append(pageHeader("K2V", { text }));
   if (isAvailable) return showBuckets(place, session);
-  const enable = ["Set ", h("code", {}, "k2v_api.api_bind_addr"), " in the gateway's configuration and restart it."];
+  const enable = ["Set ", setting("k2v_api.api_bind_addr"), ", and restart it."];
   place.append(
     session.k2v
       ? empty(

@@ -1,12 +1,13 @@
 // "Add a machine": creates an invitation, shows its join command, and follows the machine until it has joined.
 
 import { act, read } from "./api.js";
-import { h, update } from "./dom.js";
+import { h, replace, update } from "./dom.js";
 import { moment, shellWord } from "./format.js";
 import { readHealth } from "./health.js";
+import { composeFile } from "./installation.js";
 import { nextSteps, recoveryKeyCommand } from "./machines.js";
 import { routeText, zonesOf } from "./nodes.js";
-import { ask, choices, copyable, manualLink, messageOf, notice, poll, show, warningList } from "./ui.js";
+import { ask, choices, copyable, manualLink, messageOf, notice, poll, segmented, show, warningList } from "./ui.js";
 
 const WATCH_INTERVAL = 2000;
 
@@ -58,20 +59,63 @@ function exposure({ gateway, bridgeOnly, encryption = "off" }) {
   return h("p", {}, h("strong", {}, "What the host can see. "), text, " ", manualLink("security", "Security model"));
 }
 
-/** @param {Api.CreatedInvitation} invitation */
-function instructions(invitation) {
-  const { name, zone, token, gateway, bridgeOnly, witness, expires, replaces, warnings } = invitation;
-  const install = manualLink("installation#install-the-program", "Install Hayloft");
+/**
+ * The ways in which the new machine can join, with that of this installation first.
+ * @param {import("./app.js").Session} session
+ * @param {Api.CreatedInvitation} invitation
+ */
+function joinCommands({ isPackage, image }, invitation) {
+  const { token, bridgeOnly } = invitation;
+  const ports = bridgeOnly ? "-p 3901:3901 -e HAYLOFT_PUBLIC_ADDRESS=HOST " : "";
+  const getImage =
+    !image.includes("/") &&
+    h("p", {}, "The machine needs the image first. ", manualLink("guide/three-homes#invite-your-friends", "Send it"));
+  /** @type {Record<string, import("./ui.js").Content>} */
+  const ways = {
+    Docker: [
+      h("p", {}, "Run this on the new machine:"),
+      copyable(
+        `docker run -d --name hayloft --restart unless-stopped -v hayloft:/data ${ports}-e HAYLOFT_JOIN_TOKEN=${token} ${image}`,
+        "the join command",
+      ),
+      getImage,
+    ],
+    Compose: [
+      h("p", {}, "Paste this into a new project or stack of a NAS's container manager:"),
+      copyable(composeFile(image, invitation), "the Compose file"),
+      getImage,
+    ],
+    Package: [
+      h("p", {}, manualLink("installation#install-the-program", "Install Hayloft"), " on the new machine, and run this there:"),
+      copyable(`sudo hayloft join ${token}${bridgeOnly ? " --public-address HOST" : ""}`, "the join command"),
+    ],
+  };
+  const first = isPackage ? "Package" : "Docker";
+  const current = h("div", { class: "stack" });
+  /** @param {string} name */
+  const choose = (name) => {
+    replace(current, ways[name]);
+    current.querySelectorAll("a").forEach((link) => (link.target = "_blank"));
+  };
+  choose(first);
+  const options = Object.keys(ways).map((name) => /** @type {[string, string]} */ ([name, name]));
+  return [h("div", {}, segmented("Installation", options, first, choose)), current];
+}
+
+/**
+ * @param {import("./app.js").Session} session
+ * @param {Api.CreatedInvitation} invitation
+ */
+function instructions(session, invitation) {
+  const { name, zone, gateway, bridgeOnly, witness, expires, replaces, warnings } = invitation;
   const invite = `hayloft invite ${shellWord(name)}${zone === name ? "" : ` --zone=${shellWord(zone)}`} --gateway`;
   const commands = gateway
     ? [
         ...recoveryKeyCommand("Inviting a gateway", invite),
-        h("p", {}, install, " on the new machine, and run the join command that this prints."),
+        h("p", {}, "It prints the command for the new machine."),
       ]
     : [
-        h("p", {}, install, " on the new machine, and run this there:"),
-        copyable(`sudo hayloft join ${token}${bridgeOnly ? " --public-address HOST" : ""}`, "the join command"),
-        h("p", {}, "In a container, set ", h("code", {}, "HAYLOFT_JOIN_TOKEN"), " to that token instead."),
+        joinCommands(session, invitation),
         bridgeOnly && h("p", {}, "Replace ", h("code", {}, "HOST"), " with the machine's public name or IP address."),
         witness &&
           h(
@@ -138,7 +182,7 @@ function waiting(name) {
  * @param {Api.CreatedInvitation} invitation
  */
 function follow(session, invitation) {
-  const steps = instructions(invitation);
+  const steps = instructions(session, invitation);
   // Navigating closes the dialog, and the token would be lost.
   steps.querySelectorAll("a").forEach((link) => (link.target = "_blank"));
   const progress = h("div", { class: "stack", role: "status" }, waiting(invitation.name));

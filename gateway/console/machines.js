@@ -53,7 +53,7 @@ export function recoveryKeyCommand(change, command) {
     h(
       "p",
       {},
-      `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine, as root or in its container:`,
+      `${change} needs the recovery key, which the console never asks for. Run this as root on a gateway's machine:`,
     ),
     copyable(command, "the command"),
   ];

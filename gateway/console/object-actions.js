@@ -2,6 +2,7 @@
 
 import { ask as call, list, place, remove, s3 } from "./api.js";
 import { h } from "./dom.js";
+import { setting } from "./installation.js";
 import { count } from "./format.js";
 import { archiveUrl, downloadUrl } from "./links.js";
 import { undoNotice } from "./restore.js";
@@ -55,8 +56,8 @@ export function share(bucket, key, version) {
         notice(
           "warn",
           `This link names ${hostname}, so it works only on this machine. Set `,
-          h("code", {}, "[s3_api] public_url"),
-          " in the gateway's configuration to get links for others.",
+          setting("s3_api.public_url", "HAYLOFT_PUBLIC_URL"),
+          " to the address at which others reach S3.",
         ),
     );
   });

@@ -1,9 +1,10 @@
-// The sign-in page: an admin token, an access key, or single sign-on.
+// The sign-in page: the command for a link, an admin token, an access key, or single sign-on.
 
 import { ask } from "./api.js";
 import { h, replace } from "./dom.js";
 import { logo } from "./icons.js";
-import { form, input, notice, segmented } from "./ui.js";
+import { installation } from "./installation.js";
+import { copyable, form, input, notice, segmented } from "./ui.js";
 
 /** @type {Record<string, {label: string, fields: import("./ui.js").Field[]}>} */
 const METHODS = {
@@ -15,11 +16,7 @@ const METHODS = {
         label: "Admin token",
         type: "password",
         required: true,
-        hint: [
-          "Use ",
-          h("code", {}, "admin_token"),
-          " from the gateway's configuration, or a token that was created for you.",
-        ],
+        hint: "A token that was created for you, or the gateway's own.",
       },
     ],
   },
@@ -38,20 +35,28 @@ const METHODS = {
   },
 };
 
+function linkHint() {
+  return [
+    h("p", {}, "For a link that signs you in, run this on the server:"),
+    copyable(`${installation.isPackage ? "sudo " : ""}hayloft sign-in`, "the command"),
+  ];
+}
+
 /**
  * @param {HTMLElement} place
  * @param {import("./app.js").Session} session
- * @param {boolean} hasEnded whether that session ended while in use
+ * @param {string | undefined} reason why the user must sign in again
  * @param {() => Promise<void>} done called after signing in
  */
-export function showSignIn(place, session, hasEnded, done) {
+export function showSignIn(place, session, reason, done) {
   const method = session.accessKeyId ? "key" : "token";
-  const current = h("div");
+  const current = h("div", { class: "stack" });
   /** @param {string} name */
   const choose = (name) => {
     const { label, fields = [] } = METHODS[name] ?? {};
     const submit = (/** @type {Record<string, string>} */ values) => ask("session", "POST", values).then(done);
-    replace(current, form({ action: "Sign in", label }, fields.map(input), submit));
+    const link = name === "token" && session.hasAdminToken && linkHint();
+    replace(current, link, form({ action: "Sign in", label }, fields.map(input), submit));
     current.querySelector("input")?.focus();
   };
   replace(
@@ -61,8 +66,9 @@ export function showSignIn(place, session, hasEnded, done) {
       { class: "sign-in" },
       logo(),
       h("h1", {}, "Sign in to Hayloft"),
-      hasEnded && notice("info", "Your session has ended. Sign in again."),
-      !session.isPrivate &&
+      reason && notice("info", reason),
+      // A published port hides from the gateway that the browser is on the same machine.
+      !(session.isPrivate || isSecureContext) &&
         notice("warn", "This connection does not use TLS. Anyone on the network path can read what you type."),
       h(
         "div",

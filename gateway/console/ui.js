@@ -3,6 +3,7 @@
 import { Refused } from "./api.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
+import { command } from "./installation.js";
 
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {Child | Child[]} Content */
@@ -148,7 +149,7 @@ export function manualLink(target, text = "Manual") {
  * @param {string} text
  */
 export function withCode(text) {
-  return text.split("`").map((part, i) => (i % 2 ? h("code", {}, part) : part));
+  return text.split("`").map((part, i) => (i % 2 ? h("code", {}, command(part)) : part));
 }
 
 /**
@@ -405,10 +406,11 @@ export function open(dialog) {
 
 /**
  * Text with a button that copies it.
- * @param {string} text
+ * @param {string} content
  * @param {string} label
  */
-export function copyable(text, label) {
+export function copyable(content, label) {
+  const text = command(content);
   const code = h("pre", { tabindex: "0", role: "group", "aria-label": label }, text);
   const copy = async () => {
     if (navigator.clipboard) {

@@ -371,11 +371,30 @@ def test_members_form_a_cluster_by_themselves_and_never_a_second(new_server: New
     for token, is_shown in [("ab" * 32, True), (json.loads(scoped)["secretToken"], False)]:
         with urllib.request.urlopen(urllib.request.Request(roster, headers={"Authorization": f"Bearer {token}"})) as reply:
             assert ("memberSalt" in json.load(reply)) == is_shown
+    recovery_key = first.run("recovery-key", "export")
     first.stop()
     # A gateway may learn only with its next ping that reads no longer go to the first node alone.
     wait_for(lambda: count_objects(servers[1]) == 3, 10)
     first.dir.rename(first.dir.with_name("lost"))
-    assert "already have a cluster" in first.fails(**variables(first))
+    first.start(**variables(first))
+    wait_for(lambda: "run `hayloft invite 127-0-0-2 --replace`" in first.log.read_text())
+    assert not (first.dir / "recovery.key").exists() and count_objects(servers[1]) == 3
+
+    command, environment = servers[2].command("invite", "127-0-0-2", "--replace")
+    environment |= {**variables(servers[2]), "HAYLOFT_RECOVERY_KEY": recovery_key}
+    wait_for(lambda: subprocess.run(command, env=environment).returncode == 0)
+    first.ready()
+    wait_for(lambda: status_of(f"http://127.0.0.2:{port}/health/started") == 200, 300)
+    servers[1].stop()
+    wait_for(lambda: count_objects(first) == 3, 10)
+
+
+def status_of(url: str) -> int:
+    try:
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return response.status
+    except urllib.error.HTTPError as error:
+        return error.code
 
 
 def test_a_discarded_server_gets_no_data(new_server: NewServer) -> None:

@@ -26,6 +26,9 @@ const IRREGULAR_KEYS: [&str; 7] = [
     "allow_world_readable_secrets",
 ];
 
+/// Variables with a second, shorter name. The full name takes precedence.
+const SHORT_NAMES: [(&str, &str); 1] = [("HAYLOFT_S3_API_PUBLIC_URL", "HAYLOFT_PUBLIC_URL")];
+
 /// A configuration key that is set by an environment variable.
 struct Variable {
     name: String,
@@ -138,7 +141,9 @@ fn find_variables(
         if let Some((_, inner)) = known.sections.iter().find(|(section, _)| section == key) {
             find_variables(&name, &path, inner, env, found);
         }
-        if let Some(text) = env(&name).filter(|text| !text.trim().is_empty()) {
+        let short = SHORT_NAMES.iter().find(|(full, _)| *full == name).map(|(_, short)| (*short).to_owned());
+        let read = |name: String| env(&name).filter(|text| !text.trim().is_empty()).map(|text| (name, text));
+        if let Some((name, text)) = [name].into_iter().chain(short).find_map(read) {
             found.push(Variable { name, path, text });
         }
     }

@@ -25,7 +25,7 @@ const SECRETS: [&str; 12] = [
     "MINIO_SECRET_KEY",
 ];
 /// The other variables that are not named after a configuration key.
-const OTHERS: [&str; 18] = [
+const OTHERS: [&str; 19] = [
     "HAYLOFT_ADMIN_URL",
     "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS",
     "HAYLOFT_BUCKETS",
@@ -35,6 +35,7 @@ const OTHERS: [&str; 18] = [
     "HAYLOFT_GATEWAY_CONFIG",
     "HAYLOFT_MEMBERS",
     "HAYLOFT_NAME",
+    "HAYLOFT_NODE_ADMIN_ADDRESS",
     "HAYLOFT_OTHER_SECRET",
     "HAYLOFT_OTHER_SESSION_TOKEN",
     "HAYLOFT_PROVISION_FILE",

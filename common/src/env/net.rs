@@ -20,6 +20,10 @@ pub trait Net: Send + Sync + 'static {
     async fn dial_socket(&self, addr: &str) -> io::Result<(BoxStream, Socket)> {
         Ok((self.dial(addr).await?, Socket::default()))
     }
+    /// Fails if the name in `host:port` has no address.
+    async fn resolve(&self, _addr: &str) -> io::Result<()> {
+        Ok(())
+    }
     /// Listens on `addr:port`; port 0 picks a free one.
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>>;
     /// Connects to the local socket `name` ([`Net::listen_local`]). Returns `None` if there is no listener.

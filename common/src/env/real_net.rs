@@ -5,7 +5,9 @@ use super::net::{Accepted, BoxStream, Listener, Net, Port};
 use super::real_port::RealPort;
 use super::socket::{Socket, open};
 use async_trait::async_trait;
+use rustix::io::Errno;
 use std::io;
+use tokio::net::TcpListener;
 
 /// The operating system's network.
 pub struct RealNet;
@@ -13,7 +15,7 @@ pub struct RealNet;
 /// The accept backlog. The kernel may cap it (`net.core.somaxconn`).
 const BACKLOG: i32 = 4096;
 
-struct RealListener(tokio::net::TcpListener, String);
+struct RealListener(TcpListener, String);
 
 /// Logs TCP tuning advice for high-latency links, once at daemon startup.
 pub fn advise_on_tcp(net: &dyn Net) {
@@ -36,8 +38,18 @@ impl Net for RealNet {
         Ok((stream, socket))
     }
 
+    async fn resolve(&self, addr: &str) -> io::Result<()> {
+        tokio::net::lookup_host(addr).await.map(drop)
+    }
+
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
-        let listener = tokio::net::TcpListener::bind(addr).await?;
+        let listener = match (TcpListener::bind(addr).await, addr.strip_prefix("[::]:")) {
+            // `[::]` stands for all interfaces, also on a kernel without IPv6.
+            (Err(error), Some(port)) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+                TcpListener::bind(format!("0.0.0.0:{port}")).await?
+            }
+            (bound, _) => bound?,
+        };
         // Call `listen` again to enlarge the backlog. When it is full, clients wait a second before they retry.
         socket2::SockRef::from(&listener).listen(BACKLOG)?;
         let local = listener.local_addr()?.to_string();

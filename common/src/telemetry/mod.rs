@@ -23,10 +23,12 @@ use crate::config::{LogConfig, LogFormat, TraceConfig};
 use crate::env::Env;
 use crate::terminal::printable;
 use lazy_span::InLazySpan;
+use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::runtime::Tokio;
 use opentelemetry_sdk::trace::span_processor_with_async_runtime::BatchSpanProcessor;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
@@ -169,10 +171,19 @@ fn exporter(endpoint: &str, ratio: f64, service: &str) -> Result<SdkTracerProvid
         .map_err(|source| TelemetryError::Exporter { endpoint: endpoint.to_owned(), source })?;
     // The exporter's HTTP client lives on tokio, so the batches must be sent from there too.
     let processor = BatchSpanProcessor::builder(exporter, Tokio).build();
+    // The gateways of a pool share their key, and may share a host.
+    let host = crate::process::host_name();
+    let instance = format!("{host}-{}", hex::encode(Env::real().random_bytes::<4>()));
+    let resource = Resource::builder()
+        .with_attributes([KeyValue::new("service.instance.id", instance), KeyValue::new("host.name", host)])
+        .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
+        // `OTEL_RESOURCE_ATTRIBUTES` takes precedence.
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_service_name(service.to_owned());
     Ok(SdkTracerProvider::builder()
         .with_span_processor(processor)
         .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))
-        .with_resource(Resource::builder().with_service_name(service.to_owned()).build())
+        .with_resource(resource.build())
         .build())
 }
 

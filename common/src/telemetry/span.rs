@@ -1,12 +1,13 @@
 //! Carries a trace from one process to another, as the text of W3C's `traceparent` header.
 //!
-//! If no trace collector is configured, both functions are cheap no-ops.
+//! If no trace collector is configured, these functions are cheap no-ops.
 
 use opentelemetry::propagation::{Extractor, Injector};
+use opentelemetry::trace::TraceContextExt as _;
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
-const HEADER: &str = "traceparent";
+pub const HEADER: &str = "traceparent";
 
 struct Parent(Option<String>);
 
@@ -46,4 +47,9 @@ pub fn set_parent(span: &Span, traceparent: &str) {
     if let Err(error) = span.set_parent(context) {
         tracing::trace!(?error, "cannot continue the peer's trace");
     }
+}
+
+/// Names a span that has started. Recording the field `otel.name` has no effect by then.
+pub fn rename(span: &Span, name: &'static str) {
+    span.context().span().update_name(name);
 }

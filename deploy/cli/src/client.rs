@@ -13,7 +13,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::terminal;
 use hayloft_proto::admin::{
     BucketInfo, BucketKeyPermissions, BucketPermissions, ClusterHealth, ClusterStatus, CreateBucket,
-    Endpoint, ErrorBody, KeyInfo, KeySettings, RosterInfo, UpdateBucket,
+    Endpoint, ErrorBody, KeyInfo, KeySettings, RosterInfo, SignInLink, UpdateBucket,
 };
 use hayloft_proto::roster::consent;
 use hyper::StatusCode;
@@ -207,6 +207,31 @@ impl Client {
         })
     }
 
+    /// Trades this client's token for a sign-in link.
+    pub(crate) async fn sign_in_link(&self) -> Result<SignInLink, ClientError> {
+        let (status, body) = self.send("POST", SignInLink::PATH, &[], Bytes::new()).await?;
+        if let Ok(link) = serde_json::from_slice(&body) {
+            return Ok(link);
+        }
+        let error: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Err(match error["message"].as_str().map(str::to_owned) {
+            None => ClientError::NotAdmin { url: self.url().to_owned(), status },
+            // An older console takes the request for a forged one.
+            Some(message) if message.contains("x-hayloft-console") => {
+                ClientError::OldGateway { url: self.url().to_owned(), endpoint: SignInLink::PATH }
+            }
+            Some(message) if status == StatusCode::FORBIDDEN => self.forbidden(message),
+            Some(message) => ClientError::Refused { status, code: status.to_string(), message },
+        })
+    }
+
+    fn forbidden(&self, message: String) -> ClientError {
+        match self.missing_token_reason.clone() {
+            Some(reason) => ClientError::NoToken { reason },
+            None => ClientError::Forbidden { message },
+        }
+    }
+
     /// Calls a GET endpoint.
     pub async fn get(&self, endpoint: Endpoint, query: &[(&str, &str)]) -> Result<Value, ClientError> {
         self.call(endpoint, query, Bytes::new()).await
@@ -273,10 +298,7 @@ impl Client {
         }
         let error: ErrorBody = serde_json::from_slice(&response_body).map_err(not_admin)?;
         if status == StatusCode::FORBIDDEN {
-            return Err(match self.missing_token_reason.clone() {
-                Some(reason) => ClientError::NoToken { reason },
-                None => ClientError::Forbidden { message: error.message },
-            });
+            return Err(self.forbidden(error.message));
         }
         // Match on the message, because released gateways have no error code for an unknown endpoint.
         if error.message == format!("there is no endpoint {}", endpoint.path()) {

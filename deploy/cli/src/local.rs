@@ -3,6 +3,7 @@
 use crate::instance::{Instance, InstanceError};
 use hayloft_common::config::relocation::{SERVER_MARKER, is_server_dir};
 use hayloft_common::errln;
+use hayloft_common::installation::Installation;
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -66,6 +67,19 @@ pub fn server_dir() -> Option<PathBuf> {
             Some(PathBuf::from(IMAGE_VOLUME)).filter(|_| is_main_process()).filter(|dir| is_server_dir(dir))
         }
         _ => None,
+    }
+}
+
+/// How Hayloft is installed on this machine.
+pub(crate) fn installation() -> Installation {
+    Installation::of(server_dir().is_some_and(|dir| is_server_dir(&dir)))
+}
+
+/// The advice for a storage node that is stopped.
+pub(crate) fn start_advice(instance: &Instance) -> String {
+    match installation() {
+        Installation::Package => format!("Run `sudo systemctl start {}`", instance.unit("storage")),
+        _ => "Start its container".to_owned(),
     }
 }
 

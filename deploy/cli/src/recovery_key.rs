@@ -17,7 +17,7 @@ const MAX_LINE: u64 = 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryKeyError {
     #[error(
-        "this needs the cluster's recovery key: pass --recovery-key-file, set {VARIABLE}, or run the command on a terminal (with `-it` for docker)"
+        "this needs the cluster's recovery key: pass --recovery-key-file, set {VARIABLE}, or run the command on a terminal (with `-it` for docker and kubectl)"
     )]
     Missing,
     #[error("{0}")]

@@ -34,12 +34,83 @@ securityContext:
     type: RuntimeDefault
 {{- end }}
 
+{{/* What all pods share. Takes the root, the pod's section of the values, and the name of its secret. Values of an earlier chart, which
+`--reuse-values` keeps, lack the newer keys, so no template may rely on a default of values.yaml for those. */}}
 {{- define "hayloft.pod" -}}
+{{- $section := index . 1 -}}
 {{ include "hayloft.securityContext" . }}
+{{- with (first .).Values.imagePullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- range $key, $value := pick $section "nodeSelector" "tolerations" "priorityClassName" }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
 volumes:
   - name: secrets
     secret:
-      secretName: {{ include "hayloft.secret" . }}
+      secretName: {{ last . }}
+  {{- range $section.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* Takes a section and the label `app`. */}}
+{{- define "hayloft.podMetadata" -}}
+labels: {{ merge (dict "app" (last .)) (default dict (first .).podLabels) | toJson }}
+{{- with (first .).podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Keeps storage nodes on different machines, whatever else the section asks for. Takes the root, a section and the label `app`. */}}
+{{- define "hayloft.nodePlacement" -}}
+{{- $section := index . 1 -}}
+{{- $affinity := deepCopy (default dict $section.affinity) -}}
+{{- if not (first .).Values.storage.shareMachines -}}
+{{- $apart := default dict $affinity.podAntiAffinity -}}
+{{- $key := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" (last .))) -}}
+{{- $_ := set $affinity "podAntiAffinity" (set $apart $key (append (default list (get $apart $key)) $rule)) -}}
+{{- end -}}
+affinity: {{ toJson $affinity }}
+{{- with $section.topologySpreadConstraints }}
+topologySpreadConstraints: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a section. */}}
+{{- define "hayloft.mounts" -}}
+- { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
+{{- range .extraVolumeMounts }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* The variables of a pod with a gateway: those of its section, and defaults that these may replace. Takes the root and a section. */}}
+{{- define "hayloft.gatewayVariables" -}}
+{{- $values := (first .).Values -}}
+{{- $ingress := default dict $values.ingress -}}
+{{- $variables := deepCopy (default dict (last .).environment) -}}
+{{- $defaults := dict "HAYLOFT_K2V_API_API_BIND_ADDR" "[::]:3904" "HAYLOFT_ADMIN_API_BIND_ADDR" "[::]:3903" "HAYLOFT_SHUTDOWN_GRACE" "30s" -}}
+{{- if $ingress.enabled -}}
+{{- $scheme := ternary "https://" "http://" (not (empty $ingress.tlsSecret)) -}}
+{{- $_ := set $defaults "HAYLOFT_PUBLIC_URL" (print $scheme $ingress.host) -}}
+{{- with $ingress.consoleHost -}}
+{{- $_ := set $defaults "HAYLOFT_CONSOLE_BIND_ADDR" "[::]:3909" -}}
+{{- $_ := set $defaults "HAYLOFT_CONSOLE_PUBLIC_URL" (print $scheme .) -}}
+{{- end -}}
+{{- end -}}
+{{- with $values.publicUrl }}{{ $_ := set $defaults "HAYLOFT_PUBLIC_URL" . }}{{ end -}}
+{{- range $name, $value := merge $variables $defaults }}
+- { name: {{ $name }}, value: {{ $value | quote }} }
+{{- end }}
+{{- end }}
+
+{{/* Stops a render that would replace a generated secret. Takes the root and the name of the value to set. */}}
+{{- define "hayloft.requireCluster" -}}
+{{- if not (lookup "v1" "Secret" (first .).Release.Namespace "") -}}
+{{- fail (printf "This render cannot read the cluster, as with `helm template` or Argo CD, so it would generate other secrets every time. Create the secret yourself, and set %s to its name: see values.yaml. If the release is installed, name the secret that it has" (last .)) -}}
+{{- end -}}
 {{- end }}
 
 {{- define "hayloft.container" -}}

@@ -3,43 +3,49 @@
 {{- if and $pool $shared }}{{ fail "gateway.poolSecret needs a cluster with a roster, but this release has a shared secret" }}{{ end }}
 {{- if not (or $pool (int .Values.storage.nodes)) }}{{ fail "storage.nodes=0 needs gateway.poolSecret" }}{{ end }}
 {{- if or $pool $shared }}
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ .Release.Name }}
-spec:
-  selector: { app: {{ .Release.Name }}-gateway }
-  ports:
-    - { name: s3, port: 3900 }
-    - { name: k2v, port: 3904 }
----
+{{- $name := print .Release.Name "-gateway" }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-admin
+  labels: { hayloft/metrics: {{ .Release.Name | quote }} }
 spec:
   # The admin port opens before the S3 port, and is needed most when gateways are not ready.
   publishNotReadyAddresses: true
-  selector: { app: {{ .Release.Name }}-gateway }
+  selector: { app: {{ $name }} }
   ports:
     - { name: admin, port: 3903 }
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-gateway
+  name: {{ $name }}
 spec:
   {{- if not .Values.gateway.maxReplicas }}
   replicas: {{ .Values.gateway.replicas }}
+  {{- else }}
+  {{- /* Dropping the field from a running Deployment would scale it to one. */}}
+  {{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
+  replicas: {{ .spec.replicas }}
+  {{- end }}
   {{- end }}
   strategy: { rollingUpdate: { maxUnavailable: 0 } }
   selector:
-    matchLabels: { app: {{ .Release.Name }}-gateway }
+    matchLabels: { app: {{ $name }} }
   template:
     metadata:
-      labels: { app: {{ .Release.Name }}-gateway }
+      {{- include "hayloft.podMetadata" (list .Values.gateway $name) | nindent 6 }}
     spec:
-      {{- include "hayloft.pod" . | nindent 6 }}
+      {{- include "hayloft.pod" (list . .Values.gateway (include "hayloft.secret" .)) | nindent 6 }}
+      {{- with .Values.gateway.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- range .Values.gateway.topologySpreadConstraints }}
+        - {{ toJson . }}
+        {{- else }}
+        - { maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: { matchLabels: { app: {{ $name }} } } }
+        {{- end }}
       enableServiceLinks: false
       automountServiceAccountToken: false
       # It lets the requests that run finish.
@@ -49,8 +55,6 @@ spec:
           {{- include "hayloft.container" . | nindent 10 }}
           command: [hayloft, gateway]
           env:
-            - { name: HAYLOFT_K2V_API_API_BIND_ADDR, value: "[::]:3904" }
-            - { name: HAYLOFT_ADMIN_API_BIND_ADDR, value: "[::]:3903" }
             {{- if $pool }}
             - { name: HAYLOFT_JOIN_TOKEN_FILE, value: /run/secrets/hayloft/token }
             {{- else }}
@@ -58,9 +62,7 @@ spec:
             - { name: HAYLOFT_RPC_SECRET_FILE, value: /run/secrets/hayloft/rpc_secret }
             - { name: HAYLOFT_ADMIN_TOKEN_FILE, value: /run/secrets/hayloft/admin_token }
             {{- end }}
-            {{- range $name, $value := .Values.gateway.environment }}
-            - { name: {{ $name }}, value: {{ $value | quote }} }
-            {{- end }}
+            {{- include "hayloft.gatewayVariables" (list . .Values.gateway) | trim | nindent 12 }}
           ports:
             - { name: s3, containerPort: 3900 }
             - { name: k2v, containerPort: 3904 }
@@ -69,24 +71,24 @@ spec:
           readinessProbe: { httpGet: { path: /health/ready, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
-            - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
+            {{- include "hayloft.mounts" .Values.gateway | nindent 12 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}-gateway
+  name: {{ $name }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app: {{ .Release.Name }}-gateway }
+    matchLabels: { app: {{ $name }} }
 {{- if .Values.gateway.maxReplicas }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  name: {{ .Release.Name }}-gateway
+  name: {{ $name }}
 spec:
-  scaleTargetRef: { apiVersion: apps/v1, kind: Deployment, name: {{ .Release.Name }}-gateway }
+  scaleTargetRef: { apiVersion: apps/v1, kind: Deployment, name: {{ $name }} }
   minReplicas: {{ .Values.gateway.replicas }}
   maxReplicas: {{ .Values.gateway.maxReplicas }}
   metrics:

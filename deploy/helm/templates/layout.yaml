@@ -1,5 +1,5 @@
 {{- define "hayloft.layoutPod" -}}
-{{ include "hayloft.pod" . }}
+{{ include "hayloft.pod" (list . (omit .Values.gateway "extraVolumes") (include "hayloft.secret" .)) }}
 restartPolicy: OnFailure
 containers:
   - name: layout

@@ -1,5 +1,6 @@
 {{- if include "hayloft.usesSharedSecret" . }}
 {{- if not .Values.existingSecret }}
+{{- include "hayloft.requireCluster" (list . "existingSecret") }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace .Release.Name }}
 apiVersion: v1
 kind: Secret

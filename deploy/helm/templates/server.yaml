@@ -2,11 +2,13 @@
 {{- $name := print .Release.Name "-server" }}
 {{- $domain := print $name "." .Release.Namespace ".svc" }}
 {{- $server := .Values.server }}
+{{- $isMonitored := (default dict .Values.serviceMonitor).enabled }}
 {{- $members := list }}
 {{- range until (int .Values.storage.nodes) }}
 {{- $members = append $members (printf "%s-%d.%s" $name . $domain) }}
 {{- end }}
 {{- if not $server.existingSecret }}
+{{- include "hayloft.requireCluster" (list . "server.existingSecret") }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace $name }}
 apiVersion: v1
 kind: Secret
@@ -16,22 +18,11 @@ data:
   admin_token: {{ if $known }}{{ $known.data.admin_token }}{{ else }}{{ randBytes 32 | b64dec | printf "%x" | b64enc }}{{ end }}
 ---
 {{- end }}
-{{- if not .Values.gateway.poolSecret }}
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ .Release.Name }}
-spec:
-  selector: { app: {{ $name }} }
-  ports:
-    - { name: s3, port: 3900 }
-    - { name: k2v, port: 3904 }
----
-{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  labels: { hayloft/metrics: {{ .Release.Name | quote }} }
 spec:
   clusterIP: None
   # Members find one another before they are ready, and the admin port is needed most when they are not.
@@ -40,6 +31,9 @@ spec:
   ports:
     - { name: rpc, port: 3901 }
     - { name: admin, port: 3903 }
+    {{- if $isMonitored }}
+    - { name: node-admin, port: 3905 }
+    {{- end }}
 ---
 # Draining machines evicts one pod at a time. With three copies, two missing pods would stop requests.
 apiVersion: policy/v1
@@ -60,27 +54,20 @@ spec:
   replicas: {{ .Values.storage.nodes }}
   # The first pod is not ready until the others have joined.
   podManagementPolicy: Parallel
+  # The other pods need a moment to reconnect to one that has returned.
+  minReadySeconds: 10
   selector:
     matchLabels: { app: {{ $name }} }
   template:
     metadata:
-      labels: { app: {{ $name }} }
+      {{- include "hayloft.podMetadata" (list $server $name) | nindent 6 }}
     spec:
-      {{- include "hayloft.securityContext" . | nindent 6 }}
+      {{- include "hayloft.pod" (list . $server ($server.existingSecret | default $name)) | nindent 6 }}
+      {{- include "hayloft.nodePlacement" (list . $server $name) | nindent 6 }}
       # The variables of a Service would look like configuration keys.
       enableServiceLinks: false
       # Running requests finish, and then the node closes its metadata engine.
       terminationGracePeriodSeconds: 90
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app: {{ $name }} }
-      volumes:
-        - name: secrets
-          secret:
-            secretName: {{ $server.existingSecret | default $name }}
       containers:
         - name: server
           {{- include "hayloft.container" . | nindent 10 }}
@@ -92,25 +79,23 @@ spec:
               value: $(POD).{{ $domain }}
             - { name: HAYLOFT_MEMBERS, value: {{ join "," $members | quote }} }
             - { name: HAYLOFT_CAPACITY, value: {{ .Values.storage.capacity | quote }} }
-            {{- if not (hasKey (default dict $server.environment) "HAYLOFT_SHUTDOWN_GRACE") }}
-            - { name: HAYLOFT_SHUTDOWN_GRACE, value: 30s }
-            {{- end }}
-            - { name: HAYLOFT_K2V_API_API_BIND_ADDR, value: "[::]:3904" }
-            - { name: HAYLOFT_ADMIN_API_BIND_ADDR, value: "[::]:3903" }
             - { name: HAYLOFT_ADMIN_TOKEN_FILE, value: /run/secrets/hayloft/admin_token }
-            {{- range $variable, $value := $server.environment }}
-            - { name: {{ $variable }}, value: {{ $value | quote }} }
+            {{- if $isMonitored }}
+            - { name: HAYLOFT_NODE_ADMIN_ADDRESS, value: "[::]:3905" }
             {{- end }}
+            {{- include "hayloft.gatewayVariables" (list . $server) | trim | nindent 12 }}
           ports:
             - { name: s3, containerPort: 3900 }
             - { name: rpc, containerPort: 3901 }
             - { name: admin, containerPort: 3903 }
             - { name: k2v, containerPort: 3904 }
+          # An update or a drain goes on to the next pod only once this one's node counts as a copy. A refill may take a month.
+          startupProbe: { httpGet: { path: /health/started, port: admin }, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 1296000 }
           readinessProbe: { httpGet: { path: /health/ready, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
           resources: {{ toJson $server.resources }}
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
+            {{- include "hayloft.mounts" $server | nindent 12 }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

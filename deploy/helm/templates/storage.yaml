@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-storage
+  labels: { hayloft/metrics: {{ .Release.Name | quote }} }
 spec:
   clusterIP: None
   # Nodes find one another before they are ready.
@@ -10,6 +11,7 @@ spec:
   selector: { app: {{ .Release.Name }}-storage }
   ports:
     - { name: rpc, port: 3901 }
+    - { name: node-admin, port: 3905 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -23,17 +25,12 @@ spec:
     matchLabels: { app: {{ .Release.Name }}-storage }
   template:
     metadata:
-      labels: { app: {{ .Release.Name }}-storage }
+      {{- include "hayloft.podMetadata" (list .Values.storage (print .Release.Name "-storage")) | nindent 6 }}
     spec:
-      {{- include "hayloft.pod" . | nindent 6 }}
+      {{- include "hayloft.pod" (list . .Values.storage (include "hayloft.secret" .)) | nindent 6 }}
+      {{- include "hayloft.nodePlacement" (list . .Values.storage (print .Release.Name "-storage")) | nindent 6 }}
       # It finishes the calls that run, then closes the metadata engine.
       terminationGracePeriodSeconds: 60
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app: {{ .Release.Name }}-storage }
       containers:
         - name: storage
           {{- include "hayloft.container" . | nindent 10 }}
@@ -63,7 +60,7 @@ spec:
           volumeMounts:
             - { name: meta, mountPath: /var/lib/hayloft/meta }
             - { name: data, mountPath: /var/lib/hayloft/data }
-            - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
+            {{- include "hayloft.mounts" .Values.storage | nindent 12 }}
   volumeClaimTemplates:
     {{- range $name, $size := dict "meta" .Values.storage.metadata "data" .Values.storage.capacity }}
     - metadata: { name: {{ $name }} }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 /// Each heading with its commands. A command that is missing here is listed under the last heading.
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Set up", &["server", "init", "invite", "join", "add-peer", "plan", "dev"]),
+    ("Set up", &["server", "init", "sign-in", "invite", "join", "add-peer", "plan", "dev"]),
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
     ("Monitor", &["status", "health", "accept", "events", "worker", "drill"]),
     ("Change the cluster", &["machines", "remove", "layout", "node"]),
@@ -29,8 +29,9 @@ const GROUPS: [(&str, &[&str]); 8] = [
 ];
 
 /// The commands that `hayloft --help` shows.
-const EVERYDAY: [&str; 16] = [
+const EVERYDAY: [&str; 17] = [
     "server",
+    "sign-in",
     "invite",
     "bucket",
     "key",

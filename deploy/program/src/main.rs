@@ -171,7 +171,12 @@ fn main() -> ExitCode {
         _ => {}
     }
     match instances::select(&parse(&arguments), arguments) {
-        Ok(cli) => run(&cli),
+        Ok(mut cli) => {
+            if let Command::Ctl(ctl::Command::Invite(invite)) = &mut cli.command {
+                invite.members = server::member_tokens();
+            }
+            run(&cli)
+        }
         Err(error) => exit("hayloft", Err(error)),
     }
 }

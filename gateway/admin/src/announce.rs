@@ -82,9 +82,12 @@ pub(super) fn step_at(wall_ms: u64) -> u64 {
 impl Announcer {
     /// `address` is the gateway's S3 address.
     pub fn new(env: Env, membership: Arc<Membership>, zone: Option<String>, address: String) -> Arc<Self> {
+        let is_pool = membership.cluster().pool().trust().is_pool();
+        let start_peers = membership.bootstrap_peers().iter().filter(|_| is_pool);
         let info = GatewayInfo {
+            start_peers: start_peers.map(|peer| peer.addr.clone()).collect(),
             id: membership.cluster().pool().local_id(),
-            hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            hostname: hayloft_common::process::host_name(),
             zone,
             address,
             version: env!("CARGO_PKG_VERSION").to_owned(),

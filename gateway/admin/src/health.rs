@@ -36,6 +36,7 @@ mod model;
 mod monitor;
 mod next_steps;
 mod other_cluster;
+mod pools;
 pub(crate) mod problem;
 mod problems;
 pub(crate) mod readiness;
@@ -81,7 +82,7 @@ pub(super) use {
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     replacements::{REPLACEMENTS_JOB, has_unrelated_changes, pending_replacements},
-    routes::{ANNOUNCE_PORT, bridged_routes, has_open_port},
+    routes::{bridged_routes, has_open_port},
     shortfall::{Shortfall, partition_bytes, shortfalls},
     spool::suggest_witness,
     survey::{all_feeds, bucket_feed},

@@ -183,6 +183,7 @@ impl Admin {
             permissions: KeyPermissions { create_bucket: row.create_bucket.value },
             buckets: entries.into_values().collect(),
             access: None,
+            public_url: self.domains.public_url.clone().filter(|_| show_secret),
         }
     }
 }

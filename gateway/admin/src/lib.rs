@@ -305,6 +305,9 @@ impl Admin {
             (&Method::GET, "/health") => return Ok(self.health()),
             (&Method::GET | &Method::HEAD, readiness::READY_PATH) => return Ok(self.monitor.readiness()),
             (&Method::GET | &Method::HEAD, readiness::LIVE_PATH) => return Ok(readiness::liveness()),
+            (&Method::GET | &Method::HEAD, readiness::STARTED_PATH) => {
+                return Ok(self.monitor.startup().await);
+            }
             (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request), peer).await,
             (&Method::GET, openapi::PATH) => {
                 return Ok(response(StatusCode::OK, "application/json", OPENAPI.clone()));

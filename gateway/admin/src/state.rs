@@ -4,11 +4,12 @@ use hayloft_common::schema::AdminTokenRow;
 use hayloft_gateway_http::access_log;
 use std::sync::Arc;
 
-/// The root domains for virtual-hosted-style requests (`BUCKET.DOMAIN`).
+/// The root domains for virtual-hosted-style requests (`BUCKET.DOMAIN`), and the URL at which clients reach S3.
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
     pub s3: Option<String>,
     pub web: Option<String>,
+    pub public_url: Option<String>,
 }
 
 /// An authenticated caller of the admin API.

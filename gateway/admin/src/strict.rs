@@ -155,6 +155,7 @@ fn extension_fields(endpoint: Endpoint) -> Vec<&'static str> {
             "witness",
         ],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs", "gateway"],
+        E::GetKeyInfo | E::CreateKey | E::ImportKey => &["publicUrl"],
         E::ListBlockErrors => &["lastError"],
         E::PurgeBlocks => &["versionsKept"],
         E::GetBlockInfo => &["fragment"],

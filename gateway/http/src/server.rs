@@ -426,6 +426,10 @@ async fn serve_request(
     let lazy_span = request_span(&parts, &info);
     let span = lazy_span.span.clone();
     if telemetry::traces_enabled() {
+        if let Some(parent) = parts.headers.get(telemetry::span::HEADER).and_then(|value| value.to_str().ok())
+        {
+            telemetry::span::set_parent(&span, parent);
+        }
         span.record("api", config.api).record("otel.kind", "server").record("client.address", &*info.peer);
     }
     let id = info.id.clone();
@@ -465,7 +469,7 @@ async fn serve_request(
     report.finished.status = response.status().as_u16();
     report.finished.latency = shared.env.now().saturating_sub(began);
     if telemetry::traces_enabled() {
-        span.record("otel.name", report.finished.endpoint);
+        telemetry::span::rename(&span, report.finished.endpoint);
         span.record("http.response.status_code", report.finished.status);
         if report.finished.status >= 500 {
             span.record("otel.status_code", "ERROR");
@@ -485,7 +489,6 @@ fn request_span(parts: &Parts, info: &RequestInfo) -> LazySpan {
             url.path = uri.path(),
             api = Empty,
             otel.kind = Empty,
-            otel.name = Empty,
             otel.status_code = Empty,
             client.address = Empty,
             http.response.status_code = Empty,

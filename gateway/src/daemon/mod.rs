@@ -498,6 +498,10 @@ fn admin(
         access: ArcSwap::from_pointee((&config.admin).into()),
         monitor,
         tls,
-        domains: Domains { s3: config.s3_api.root_domain.clone(), web: config.s3_web.root_domain.clone() },
+        domains: Domains {
+            s3: config.s3_api.root_domain.clone(),
+            web: config.s3_web.root_domain.clone(),
+            public_url: config.s3_api.public_url.clone(),
+        },
     }
 }

@@ -221,3 +221,16 @@ damage_disk() {
     read -r size file < <(on "$1" find "$(data_dir "$1")/segments" -type f -printf '%b %p\n' | sort -n | tail -n 1)
     on "$1" dd if=/dev/urandom of="$file" bs=512 seek=$((size / 4)) count=1 conv=notrunc status=none
 }
+
+# Pebble, on `app`, takes the place of Let's Encrypt in the settings of paris.
+start_certificate_authority() {
+    local files="\"certificate\": \"/run/ca/https.pem\", \"privateKey\": \"/run/ca/https.key\""
+    mkdir /run/ca
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -addext subjectAltName=DNS:app.example.org -out /run/ca/https.pem -keyout /run/ca/https.key 2>/dev/null
+    echo "{\"pebble\": {\"listenAddress\": \":14000\", \"managementListenAddress\": \":15000\", \"tlsPort\": 443, $files}}" >/run/ca/config.json
+    on app env PEBBLE_VA_NOSLEEP=1 pebble -config /run/ca/config.json >/var/log/pebble.log 2>&1 &
+    disown
+    eventually on app curl -fsS --cacert /run/ca/https.pem -o /run/ca/root.pem https://app.example.org:15000/roots/0
+    docker cp /run/ca/https.pem hayloft:/data/etc/ca.pem
+    printf 'HAYLOFT_S3_API_ACME_%s\n' DIRECTORY=https://app.example.org:14000/dir CA_FILE=/data/etc/ca.pem >>~/hayloft.env
+}

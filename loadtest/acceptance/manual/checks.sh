@@ -147,3 +147,15 @@ is_whole() {
         admin status | json "sorted(node['machine'] for node in j['nodes'] if not node.get('removed')) == '$*'.split()" &&
         hayloft verify
 }
+
+# --- Sign-in links and HTTPS
+
+printed_link() { grep -oP 'http\S+#sign-in=\S+' $OUTPUT; }
+link_works() { sign_in "{\"link\": \"${1#*=}\"}" && console api/ListBuckets | matches photos; }
+# https_get URL [OPTION]...: from outside the homes, and trusting only the CA of `start_certificate_authority`.
+https_get() { on app curl -fsS --max-time 10 --cacert /run/ca/root.pem "$@"; }
+phone_signs_in() {
+    local options=(-b /run/ca/cookies -c /run/ca/cookies -H 'x-hayloft-console: 1')
+    https_get "${1%#*}session" "${options[@]}" --json "{\"link\": \"${1#*=}\"}" >/dev/null
+    https_get "${1%#*}session" "${options[@]}" | json "j['s3']['url'] == 'https://paris.example.org'"
+}

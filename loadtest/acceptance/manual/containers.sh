@@ -72,10 +72,10 @@ trap remove_containers EXIT
 
 mkdir -p /run/stage deploy
 cp -r "$REPOSITORY/deploy/compose" deploy/
-loaded=$(docker load --quiet --input "$IMAGE")
-cp -a "$(docker image mount "${loaded##* }")" /run/stage/image
-docker image unmount "${loaded##* }"
-docker rmi "${loaded##* }"
+docker load --input "$IMAGE"
+cp -a "$(docker image mount hayloft)" /run/stage/image
+docker image unmount hayloft
+docker rmi --all --force
 # Runs outside any container. A machine with a cluster of its own still has that cluster's key.
 program read_disk 'HAYLOFT_RECOVERY_KEY=$(hayloft recovery-key export 2>/dev/null || cat "$NOTES/recovery-key") \
     exec /run/stage/image/usr/bin/hayloft extract "$@"'

@@ -225,6 +225,9 @@ pub struct KeyInfo {
     /// *Extension*: every bucket in which it has access or rights, if asked for (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<Vec<AccessToBucket>>,
+    /// *Extension*: the gateway's `public_url`, if it has one and the secret is shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_url: Option<String>,
 }
 
 impl std::fmt::Debug for KeyInfo {

@@ -35,3 +35,18 @@ pub struct AdminTokenSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scope: Option<Vec<String>>,
 }
+
+/// Response of the console's route [`SignInLink::PATH`], which takes a POST with an admin token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SignInLink {
+    /// A secret, for the fragment `#sign-in=CODE`.
+    pub code: String,
+    /// The console's address, unless it is only on the admin port.
+    pub console_url: Option<String>,
+    pub expires: String,
+}
+
+impl SignInLink {
+    pub const PATH: &str = "/sign-in-link";
+}

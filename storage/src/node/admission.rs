@@ -31,7 +31,8 @@ impl Node {
             }
             let host = store.space_limit().limit().zip(store.space_limit().free());
             let needs = Needs { stored: store.file_bytes(), working: unflushed + compaction, host };
-            reserve.maintain(needs, budget, |trial| engine.without_commits(trial));
+            let check = || reserve.maintain(needs, budget, |trial| engine.without_commits(trial));
+            store.space_limit().count_growth(|| reserve.held_bytes(), check);
         };
         self.rows.metadata_space.measure(&self.env, add_needs).await;
     }

@@ -133,6 +133,7 @@ impl Service {
             rtt_micros: pool.peer_stats(info.id).srtt.map(|rtt| rtt.as_micros() as u64),
             via: pool.bridge_to(info.id),
             is_punched: pool.is_punched(info.id),
+            punch_obstacle: pool.punch_obstacle(info.id),
         });
         let has_metadata_space = !matches!(status.metadata, (0, 1..));
         let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);

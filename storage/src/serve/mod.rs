@@ -313,7 +313,7 @@ fn reply<T: serde::Serialize>(value: &T) -> HandlerResult {
 #[async_trait]
 impl Handler for Service {
     async fn handle(&self, call: Incoming) -> HandlerResult {
-        let span = tracing::debug_span!("serve", message = name_of(call.method), peer = %call.peer.short());
+        let span = tracing::debug_span!("serve", message = name_of(call.method), peer = %call.peer.short(), otel.name = name_of(call.method));
         if let Some(context) = &call.trace {
             trace::set_parent(&span, context);
         }

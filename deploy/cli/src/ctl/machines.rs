@@ -8,10 +8,12 @@ use super::apply::summary;
 use super::find::known_nodes;
 use super::layout::apply_copies;
 use super::layout_text::show_warnings;
+use super::member_token::{self, MemberTokens};
 use super::report::Report;
 use super::signer::{Signer, check_plan};
 use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
+use crate::{local, recovery_key};
 use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::parse_duration;
@@ -20,7 +22,10 @@ use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
 use hayloft_common::errln;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RosterInfo};
+use hayloft_common::installation::{self, Installation};
+use hayloft_proto::admin::{
+    CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, Node, RosterInfo,
+};
 use hayloft_proto::machines::unused_invitations;
 use hayloft_proto::roster::{Grant, Invitation, Roster, Statement, Token};
 use serde_json::Value;
@@ -44,7 +49,8 @@ pub struct Invite {
     /// Wait until the machines have joined, then apply the staged layout changes. A cluster with one copy gets up to three
     #[arg(long, conflicts_with = "bridge")]
     apply: bool,
-    /// Replace the lost machine of this name. The new one gets its role as soon as it has joined, and the lost one is removed after the refill
+    /// Replace the lost machine of this name. The new one gets its role as soon as it has joined, and the lost one is removed after the refill.
+    /// With --gateway, a lost gateway is revoked at once
     #[arg(long, conflicts_with_all = ["bridge", "pool"])]
     replace: bool,
     /// Zone (site) of the machine [default: its name]
@@ -73,6 +79,9 @@ pub struct Invite {
     /// File that holds the recovery key [env: HAYLOFT_RECOVERY_KEY holds the key itself] [default: ask on the terminal]
     #[arg(long, value_name = "FILE")]
     recovery_key_file: Option<PathBuf>,
+    /// Set where `HAYLOFT_MEMBERS` is, whose servers take their invitations by themselves.
+    #[arg(skip)]
+    pub members: Option<MemberTokens>,
 }
 
 async fn create(client: &Client, request: &CreateInvitation) -> Parsed<CreatedInvitation> {
@@ -184,16 +193,20 @@ pub(crate) async fn invite_member(
         dry_run: true,
     };
     let mut signer = Signer::new(client, Some(key_file)).await?;
-    invite_signed(client, &mut signer, &request, seed).await.map(drop)
+    invite_signed(client, &mut signer, &request, |_| seed).await.map(drop)
 }
 
 async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Result<Report> {
+    let members = options
+        .members
+        .as_ref()
+        .filter(|members| options.replace && members.names.iter().any(|member| member == name));
     let request = CreateInvitation {
         name: name.to_owned(),
         zone: options.zone.clone(),
         bridge_only: options.bridge,
         witness: options.witness,
-        gateway: options.gateway,
+        gateway: options.gateway || members.is_some(),
         expires_in_secs: Some(options.expires_in.as_secs()),
         addresses: options.addresses.clone(),
         replace: options.replace,
@@ -202,9 +215,12 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
     if options.pool {
         return super::pool::create(client, &request, options.recovery_key_file.as_deref()).await;
     }
+    if request.replace && request.gateway {
+        return replace_with_gateway(client, &request, options.recovery_key_file.as_deref(), members).await;
+    }
     let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
         let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-        let created = invite_signed(client, &mut signer, &request, Env::real().random_bytes()).await?;
+        let created = invite_signed(client, &mut signer, &request, |_| Env::real().random_bytes()).await?;
         let is_member =
             !options.replace && signer.roster().members().any(|member| member.name == created.name);
         (serde_json::to_value(&created)?, created, is_member)
@@ -213,6 +229,53 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
         (json, created, false)
     };
     Ok(Report::new(json, show_invitation(&created, is_member)))
+}
+
+/// Revokes the lost machine if it had a gateway, and invites its successor. The recovery key is asked for once.
+async fn replace_with_gateway(
+    client: &Client,
+    request: &CreateInvitation,
+    key_file: Option<&Path>,
+    members: Option<&MemberTokens>,
+) -> anyhow::Result<Report> {
+    let (info, name) = (member_token::roster_with_salt(client).await?, &request.name);
+    let salt = members.map(|_| member_token::salt(&info)).transpose()?;
+    let lost = info
+        .machines
+        .iter()
+        .find(|machine| machine.name == *name && !machine.removed && machine.gateway.is_some());
+    if lost.is_some() {
+        let is_running = |node: &Node| node.is_up && node.machine.as_ref() == Some(name);
+        anyhow::ensure!(
+            !client.status().await?.nodes.iter().any(is_running),
+            "nothing was changed, because {} is up. Only a lost machine can be replaced under its name",
+            printable(name)
+        );
+    } else {
+        create(client, request).await?;
+    }
+    let key = recovery_key::read(key_file)?;
+    let revoked = match lost {
+        Some(_) => super::remove::revoke_lost(client, name, &key).await?,
+        None => String::new(),
+    };
+    let seed = |expires_ms| {
+        members
+            .map_or_else(|| Env::real().random_bytes(), |members| members.seed(name, salt, Some(expires_ms)))
+    };
+    let invited =
+        async { invite_signed(client, &mut Signer::with_key(client, key).await?, request, seed).await };
+    let created = invited
+        .await
+        .inspect_err(|_| errln!("{revoked}The successor is not invited yet: repeat this command."))?;
+    let text = match members {
+        Some(_) => format!(
+            "{} is invited. Its server joins by itself once it runs on an empty volume, and takes over the lost one's role: see `hayloft status`.\n",
+            printable(name)
+        ),
+        None => show_invitation(&created, false),
+    };
+    Ok(Report::new(serde_json::to_value(&created)?, revoked + &text))
 }
 
 /// Checks the gateway's draft of an invitation before it is signed. The gateway may choose only the registrar, the node that admits the
@@ -256,14 +319,14 @@ async fn invite_signed(
     client: &Client,
     signer: &mut Signer,
     request: &CreateInvitation,
-    seed: [u8; 16],
+    seed_for_expiry: impl FnOnce(u64) -> [u8; 16],
 ) -> anyhow::Result<CreatedInvitation> {
     // Request a fresh draft, because an earlier invitation may have been used while the user was entering the recovery key.
     let (_, draft) = create(client, request).await?;
     let expires_ms = read_iso(&draft.expires).context("the gateway sent an invalid expiry")?;
     check_invitation_draft(request, &draft, signer.roster(), expires_ms)?;
     let root = signer.roster().authority().root;
-    let token = Token::new(seed, root, draft.registrar.addresses.clone());
+    let token = Token::new(seed_for_expiry(expires_ms), root, draft.registrar.addresses.clone());
     let key = token.key().id();
     let invitation = Invitation {
         key,
@@ -301,9 +364,32 @@ fn short_date(iso: &str) -> String {
     iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
 }
 
+/// The commands that join a machine, with this installation's form first.
+fn join_commands(created: &CreatedInvitation, is_member: bool, own: Installation) -> String {
+    let token = printable(created.token.as_deref().unwrap_or_default());
+    let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
+    let package = format!("{install}run:\n\n  sudo hayloft join {token}{option}\n\n");
+    let ports = match (created.gateway, created.bridge_only) {
+        (true, _) => "-p 3900:3900 -p 127.0.0.1:3909:3909 ",
+        (false, true) => "-p 3901:3901 -e HAYLOFT_PUBLIC_ADDRESS=HOST ",
+        (false, false) => "",
+    };
+    let container = if is_member {
+        format!("recreate the container with this variable:\n\n  HAYLOFT_JOIN_TOKEN={token}")
+    } else {
+        format!(
+            "start a container:\n\n  docker run -d --name hayloft --restart unless-stopped -v hayloft:/data {ports}\\\n    -e HAYLOFT_JOIN_TOKEN={token} {}",
+            installation::image()
+        )
+    };
+    match own {
+        Installation::Package => format!("{package}In a container, set HAYLOFT_JOIN_TOKEN to that token. "),
+        _ => format!("{container}\n\nOr, with the package, {package}"),
+    }
+}
+
 /// Formats the join instructions. If the machine is already a member (`is_member`), the invitation only adds a gateway.
 fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
-    let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
     let trust = match (created.gateway, created.bridge_only) {
         (true, _) => {
             "Anyone who controls a machine with a gateway can read, change and delete all data, and manage the cluster."
@@ -343,10 +429,10 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     let replaced =
         if created.replaces.is_empty() { "" } else { " The earlier token for this name is cancelled." };
     format!(
-        "On {}, {install}run:\n\n  sudo hayloft join {}{option}\n\nIn a container, set HAYLOFT_JOIN_TOKEN to that token. The token admits one machine and expires at {}. Send it \
+        "On {}, {}The token admits one machine and expires at {}. Send it \
          privately.{replaced}\nThe machine will contact {} at {}.\n\n{successor}{witness}{trust}\n{}",
         printable(&created.name),
-        printable(created.token.as_deref().unwrap_or_default()),
+        join_commands(created, is_member, local::installation()),
         printable(&short_date(&created.expires)),
         printable(&created.registrar.name),
         printable(&created.registrar.addresses.join(" or ")),

@@ -22,6 +22,7 @@ mod layout_init;
 mod layout_routes;
 mod layout_text;
 pub(crate) mod machines;
+pub(crate) mod member_token;
 mod node;
 mod operate;
 mod origin;
@@ -37,6 +38,7 @@ pub(crate) mod report;
 mod restore;
 mod review;
 mod setting;
+mod sign_in;
 mod signatures;
 mod signer;
 mod snapshot;
@@ -321,6 +323,8 @@ pub enum Command {
             hayloft bucket allow photos --read --write --key backup"
     )]
     Key(key::KeyCommand),
+    /// Print a link that signs in to the console. It works once, for 15 minutes
+    SignIn(sign_in::SignIn),
     /// Manage tokens for the admin API and the console
     #[command(
         subcommand,
@@ -391,6 +395,7 @@ async fn dispatch(client: &Client, command: &Command) -> anyhow::Result<Report> 
         Command::RecoveryPoints { command } => recovery_points::run(client, command.as_ref()).await,
         Command::Verify(verify) => operate::verify(client, verify).await,
         Command::Key(command) => key::run(client, command).await,
+        Command::SignIn(options) => sign_in::run(client, options).await,
         Command::Token(command) => token::run(client, command).await,
         Command::Bucket(command) => bucket::run(client, command).await,
         Command::Target(command) => target::run(client, command).await,

@@ -15,7 +15,7 @@ use hayloft_common::errln;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Endpoint, RemoveMachine, RemovedMachine, RosterInfo};
 use hayloft_proto::machines::{self, Target};
-use hayloft_proto::roster::{Clients, Roster};
+use hayloft_proto::roster::{Clients, RecoveryKey, Roster};
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -45,6 +45,41 @@ pub struct Remove {
 }
 
 pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<Report> {
+    remove_with(client, options, None).await
+}
+
+/// Removes a lost machine with a gateway, so that its name is free for a successor. Returns what the operator must know.
+pub(super) async fn revoke_lost(client: &Client, name: &str, key: &RecoveryKey) -> anyhow::Result<String> {
+    let options = Remove {
+        name: name.to_owned(),
+        yes: true,
+        force: false,
+        pause_clients: false,
+        recovery_key_file: None,
+    };
+    let report = remove_with(client, &options, Some(key)).await?;
+    let name = printable(name);
+    anyhow::ensure!(
+        report.refusal.is_none(),
+        "{}Nothing was invited, because the lost machine cannot be removed yet: see `hayloft remove {name} --yes`",
+        report.text
+    );
+    let review = match serde_json::from_value::<RemovedMachine>(report.json)?.review {
+        Some(review) if !review.is_open => "",
+        _ => {
+            " Replication, notifications, alerts, migrations and lifecycle rules are paused. If nobody else can have the lost volume, resume them \
+             with `hayloft review confirm --all`; otherwise see `hayloft review`."
+        }
+    };
+    Ok(format!("The lost gateway of {name} is revoked.{review}\n"))
+}
+
+/// Without `owner`, the recovery key is read if it is needed.
+async fn remove_with(
+    client: &Client,
+    options: &Remove,
+    owner: Option<&RecoveryKey>,
+) -> anyhow::Result<Report> {
     // Ignore a failure, because the token may be allowed to remove machines but not to list them.
     let members = client.roster().await.ok();
     if let Some(members) = &members {
@@ -83,7 +118,10 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         || options.pause_clients
         || options.force && options.recovery_key_file.is_some() && !plan.keys.is_empty()
     {
-        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await;
+        let signer = match owner {
+            Some(owner) => Signer::with_key(client, owner.clone()).await,
+            None => Signer::new(client, options.recovery_key_file.as_deref()).await,
+        };
         let mut signer = signer.inspect_err(|_| plan.risks.iter().for_each(|risk| warn(risk)))?;
         let target = machines::find(signer.roster(), &options.name)?;
         check_removal(&plan, &target, signer.roster())?;

@@ -21,10 +21,7 @@ pub(super) fn report(status: &HostStatus, text: String) -> Report {
 }
 
 pub(super) fn stopped(settings: HostSettings, instance: &Instance) -> Report {
-    let state = format!(
-        "stopped, or still starting. Start its container, or run `sudo systemctl start {}`.",
-        instance.unit("storage")
-    );
+    let state = format!("stopped, or still starting. {}.", crate::local::start_advice(instance));
     let mut lines =
         vec![("Storage node", state), ("Space limit", settings.capacity.map_or("none".into(), human_size))];
     if settings.leaving {

@@ -13,6 +13,7 @@ mod provision;
 mod volume;
 mod warnings;
 
+pub use members::member_tokens;
 pub use options::Options;
 
 use crate::client::{Client, ClientError};
@@ -29,6 +30,7 @@ use hayloft_common::config::variables::{self, SUPERVISED};
 use hayloft_common::config::{GatewayConfig, StorageConfig};
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::errln;
+use hayloft_common::installation::Installation;
 use members::Members;
 use provision::Provisioner;
 use std::process::Stdio;
@@ -233,8 +235,10 @@ impl Server<'_> {
             return Ok(false);
         }
         let token = match (join_token, &self.members) {
-            (Ok(None), Some(members)) if !members.is_founder() => {
-                Some(retry(async || members.token(&self.settings).await).await?)
+            (Ok(None), Some(members)) if !is_founding && members.must_join(&self.settings).await => {
+                let token = async || members.token(&self.settings).await;
+                // A founder that has lost only its gateway has no invitation, and starts without one.
+                if has_node && members.is_founder() { token().await.ok() } else { Some(retry(token).await?) }
             }
             // The node has already joined, so its token file may have been deleted.
             (Err(_), _) if has_node => None,
@@ -248,12 +252,7 @@ impl Server<'_> {
                 }
                 joined => joined?,
             },
-            _ if is_first_start || is_founding => {
-                if let Some(members) = &self.members {
-                    members.refuse_second_cluster(&self.settings).await?;
-                }
-                self.settings.init()?;
-            }
+            _ if is_first_start || is_founding => self.settings.init()?,
             _ => {}
         }
         Ok(is_first_start)
@@ -307,6 +306,10 @@ impl Server<'_> {
             if dir.join(local::GATEWAY_CONFIG).exists() {
                 command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
             }
+            command.envs(
+                options::variable("HAYLOFT_NODE_ADMIN_ADDRESS")
+                    .map(|bind| ("HAYLOFT_ADMIN_API_BIND_ADDR", bind)),
+            );
         }
         fleet.start(Daemon { name: program.to_owned(), config, log: None, is_gateway }, &mut command)
     }
@@ -408,6 +411,7 @@ impl Server<'_> {
         let console = self.options.console_address()?.map(|address| address.to_string());
         let console = console.or(config.console.bind_addr).or(config.admin.api_bind_addr).unwrap_or_default();
         errln!("Hayloft is ready as {}: S3 on {s3}, and the console on {console}.", installed.name);
+        errln!("Sign in to the console with `{}hayloft sign-in`.", Installation::of(true).command_prefix());
         if installed.is_founding && self.declared.keys.is_empty() {
             errln!("Create a bucket and its key with `hayloft bucket create NAME --with-key`.");
         }

@@ -3,6 +3,7 @@
 use hayloft_common::config::is_host_port;
 use hayloft_common::env::Env;
 use hayloft_proto::transport::join::Probe;
+use rustix::io::Errno;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::str::FromStr;
@@ -79,6 +80,10 @@ pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()>
         let same_port = addresses[..index].iter().find(|(earlier, _)| earlier.port() == address.port());
         match TcpListener::bind(address) {
             Ok(listener) => listeners.push(listener),
+            // Without IPv6, the daemon listens on all IPv4 interfaces instead.
+            Err(error)
+                if address.ip().is_unspecified()
+                    && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {}
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
                 anyhow::bail!(
                     "cannot listen on {address}: {error}. Give --bind an IP address of this machine"

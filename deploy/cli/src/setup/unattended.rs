@@ -15,6 +15,7 @@ use crate::instance::Instance;
 use crate::{local, recovery_key};
 use hayloft_common::config::Secret;
 use hayloft_common::errln;
+use hayloft_common::id::NodeId;
 use hayloft_proto::roster::{MemberRole, Token};
 use hayloft_storage::blocks::MARKER;
 use std::net::IpAddr;
@@ -88,6 +89,10 @@ impl Settings {
 
     fn machine(&self) -> anyhow::Result<Machine> {
         Machine::read(self.machine_options().paths()?)
+    }
+
+    pub(crate) fn node_id(&self) -> anyhow::Result<Option<NodeId>> {
+        Ok(self.machine()?.node.id())
     }
 
     pub(crate) fn installed(&self) -> anyhow::Result<Installed> {

@@ -1,4 +1,4 @@
-//! Builds the S3, K2V and website URLs that the console shows to users.
+//! Builds the S3, K2V, website and console URLs that the console shows to users.
 
 use hayloft_common::config::GatewayConfig;
 use hayloft_gateway_api::auth::PublicUrl;
@@ -6,6 +6,7 @@ use hayloft_gateway_api::pipeline::host_of;
 use hayloft_gateway_http::vhost;
 use http::request::Parts;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 
 pub(super) struct Endpoints {
     public_url: Option<PublicUrl>,
@@ -15,6 +16,8 @@ pub(super) struct Endpoints {
     web_domain: Option<String>,
     tls: bool,
     pub(super) region: String,
+    /// See [`console_url`].
+    pub(super) console_url: Option<String>,
 }
 
 fn port_of(addr: &str) -> String {
@@ -25,6 +28,21 @@ fn format_url(PublicUrl { scheme, host, path }: &PublicUrl) -> String {
     format!("{scheme}://{host}{path}")
 }
 
+/// Where a browser finds the console, unless that is the admin port. Without TLS, it is best kept on this machine.
+fn console_url(config: &GatewayConfig, tls: bool) -> Option<String> {
+    let (s3, console) = (&config.s3_api, &config.console);
+    let on_own_port = |bind: &String| {
+        let public = s3.public_url.as_deref().and_then(PublicUrl::parse);
+        let name =
+            public.map(|url| vhost::without_port(&url.host).to_owned()).or(s3.acme_names.first().cloned());
+        let is_wildcard = bind.parse::<SocketAddr>().is_ok_and(|bind| bind.ip().is_unspecified());
+        let local = if is_wildcard { "127.0.0.1" } else { vhost::without_port(bind) };
+        let (scheme, host) = if tls { ("https", name.as_deref().unwrap_or(local)) } else { ("http", local) };
+        format!("{scheme}://{host}:{}", port_of(bind))
+    };
+    console.public_url.clone().or_else(|| console.bind_addr.as_ref().map(on_own_port))
+}
+
 impl Endpoints {
     pub(super) fn new(config: &GatewayConfig, tls: bool) -> Self {
         Self {
@@ -33,6 +51,7 @@ impl Endpoints {
             k2v_port: config.k2v_api.api_bind_addr.as_deref().map(port_of),
             web_port: config.s3_web.bind_addr.as_deref().map(port_of),
             web_domain: config.s3_web.root_domain.clone(),
+            console_url: console_url(config, tls),
             tls,
             region: config.s3_api.s3_region.clone(),
         }

@@ -13,6 +13,7 @@ mod files;
 mod forward;
 mod identity;
 mod jwt;
+mod link;
 mod oidc;
 mod pages;
 mod past;
@@ -26,7 +27,7 @@ mod user;
 mod zip;
 
 use crate::Admin;
-use crate::health::readiness::{LIVE_PATH, READY_PATH};
+use crate::health::readiness::{LIVE_PATH, READY_PATH, STARTED_PATH};
 use endpoints::Endpoints;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -50,7 +51,7 @@ const CSRF_HEADER: HeaderName = HeaderName::from_static("x-hayloft-console");
 /// The maximum body size on the console's own routes, in bytes. It does not apply to S3, K2V or the admin API.
 const MAX_BODY: usize = 64 << 10;
 /// Paths of the admin API outside `/v2/`.
-const ADMIN_PATHS: [&str; 5] = ["/health", READY_PATH, LIVE_PATH, "/metrics", "/check"];
+const ADMIN_PATHS: [&str; 6] = ["/health", READY_PATH, LIVE_PATH, STARTED_PATH, "/metrics", "/check"];
 
 /// The console's dependencies.
 pub struct Setup<'a> {
@@ -74,6 +75,8 @@ pub struct Console {
     endpoints: Endpoints,
     sessions: Sessions,
     sign_on: Option<SignOn>,
+    /// Held while the use of a sign-in link is checked and recorded.
+    redeeming: tokio::sync::Mutex<()>,
     traffic: Arc<Traffic>,
 }
 
@@ -100,6 +103,7 @@ impl Console {
             s3: S3Api::new(gateway.clone(), env.clone(), s3),
             sign_on: SignOn::new(&config.console, env.clone()),
             sessions: Sessions::of(config, &env),
+            redeeming: tokio::sync::Mutex::default(),
             gateway,
             env,
             admin,

@@ -6,10 +6,12 @@ use super::user::{User, caller, is_own_key_or_bucket};
 use super::{CSRF_HEADER, Console, pages};
 use crate::AdminCaller;
 use futures::future::BoxFuture;
+use hayloft_common::installation::{self, Installation};
 use hayloft_gateway_http::body::RequestBody;
 use hayloft_gateway_http::observe::{Endpoint, Traffic};
 use hayloft_gateway_http::query::Query;
 use hayloft_gateway_http::server::{Handler, Refusal, RequestInfo};
+use hayloft_proto::admin::SignInLink;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde_json::{Value, json};
@@ -22,6 +24,10 @@ impl Console {
         let is_read = [Method::GET, Method::HEAD].contains(request.method());
         if let Some(page) = pages::find(&path, request.headers()).filter(|_| is_read) {
             return Ok(page);
+        }
+        // It takes a bearer token and no cookie, so it cannot be forged.
+        if request.method() == Method::POST && path == SignInLink::PATH {
+            return self.create_link(request, info).await;
         }
         if !is_read && !request.headers().contains_key(&CSRF_HEADER) {
             return Err(HttpError::new(
@@ -96,7 +102,11 @@ impl Console {
     fn describe(&self, user: Option<&User>, request: &Parts, info: &RequestInfo) -> Value {
         let is_loopback =
             info.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+        let installation = Installation::of_daemon();
         let mut session = json!({
+            "isPackage": installation == Installation::Package,
+            "commandPrefix": installation.command_prefix(),
+            "hasAdminToken": self.admin.access.load().admin_token.is_some(),
             "signedIn": user.is_some(),
             "singleSignOn": self.sign_on.is_some(),
             "isPrivate": info.tls || is_loopback,
@@ -118,6 +128,7 @@ impl Console {
         for (name, endpoint) in self.endpoints.describe(request, info.tls) {
             session[name] = endpoint;
         }
+        session["image"] = installation::image().into();
         session["version"] = env!("CARGO_PKG_VERSION").into();
         session
     }

@@ -101,6 +101,14 @@ impl Sessions {
         BASE64.encode(hmac(&hmac(secret, credential.as_bytes()), text.as_bytes()))
     }
 
+    /// The text that [`UnverifiedCookie::parse`] reads.
+    pub(super) fn sign(&self, claims: &Claims, credential: &str) -> String {
+        let text = BASE64.encode(serde_json::to_vec(claims).unwrap_or_default());
+        let signatures: Vec<_> =
+            self.0.iter().map(|secret| Self::signature(secret, &text, credential)).collect();
+        format!("{text}.{}", signatures.join("."))
+    }
+
     /// `Set-Cookie` for a user who authenticated with `credential`.
     pub(super) fn cookie(
         &self,
@@ -111,16 +119,8 @@ impl Sessions {
         tls: bool,
     ) -> HeaderValue {
         let claims = Claims { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
-        let text = BASE64.encode(serde_json::to_vec(&claims).unwrap_or_default());
-        let signature = self
-            .0
-            .iter()
-            .map(|secret| Self::signature(secret, &text, credential))
-            .collect::<Vec<_>>()
-            .join(".");
-        let secure = if tls { "; Secure" } else { "" };
-        let cookie =
-            format!("{NAME}={text}.{signature}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
+        let (signed, secure) = (self.sign(&claims, credential), if tls { "; Secure" } else { "" });
+        let cookie = format!("{NAME}={signed}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
         // Cannot fail: all of its characters are valid in a header.
         HeaderValue::from_str(&cookie).unwrap_or_else(|_| expired_cookie())
     }

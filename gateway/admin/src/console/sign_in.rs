@@ -1,4 +1,4 @@
-//! Signing in with a token, an access key or single sign-on, and signing out.
+//! Signing in with a token, a link, an access key or single sign-on, and signing out.
 
 use super::identity::Identity;
 use super::response::{HttpError, HttpResult, json_response};
@@ -26,6 +26,9 @@ enum SignIn {
     Token {
         token: String,
     },
+    Link {
+        link: String,
+    },
     #[serde(rename_all = "camelCase")]
     Key {
         access_key_id: String,
@@ -48,6 +51,11 @@ impl Console {
                     Err(_) => None,
                 };
                 ("the admin token is wrong or has expired", ANY_TOKEN.to_owned(), subject)
+            }
+            SignIn::Link { link } => {
+                let text =
+                    "this sign-in link was used before, has expired or is incomplete: create a new one";
+                (text, ANY_TOKEN.to_owned(), self.redeem_link(link.trim()).await?)
             }
             SignIn::Key { access_key_id, secret_access_key } => {
                 let id = KeyId(access_key_id.trim().to_owned());

@@ -41,7 +41,18 @@ impl Console {
         let Some(unverified) = session::find(headers).and_then(session::UnverifiedCookie::parse) else {
             return Ok(None);
         };
-        let (user, credential) = match &unverified.claims.subject {
+        let Some((user, credential)) = self.resolve(&unverified.claims.subject).await? else {
+            return Ok(None);
+        };
+        Ok(self
+            .sessions()
+            .is_valid(&unverified, &credential, self.now_secs())
+            .then(|| (user.logged(), unverified.claims)))
+    }
+
+    /// The user that a subject stands for now, and the credential that signs its cookies.
+    pub(super) async fn resolve(&self, subject: &Subject) -> Result<Option<(User, String)>, HttpError> {
+        Ok(Some(match subject {
             Subject::Master => match &self.admin.access.load().admin_token {
                 Some(token) => (User::Operator(AdminCaller::Master), token.expose().to_owned()),
                 None => return Ok(None),
@@ -72,11 +83,7 @@ impl Console {
                 }
                 None => return Ok(None),
             },
-        };
-        Ok(self
-            .sessions()
-            .is_valid(&unverified, &credential, self.now_secs())
-            .then(|| (user.logged(), unverified.claims)))
+        }))
     }
 
     /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators

@@ -9,6 +9,7 @@ use super::spool_trend::SpoolTrend;
 use hayloft_common::capability::{OldMember, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
+use hayloft_common::installation::Installation;
 use hayloft_common::layout::{
     ActiveLayout, ConsistencyMode, Loss, Phase, Role, StagedChanges, SurvivingData, is_forced_since,
 };
@@ -73,6 +74,9 @@ pub struct Facts {
     pub is_revoked: bool,
     pub accepted: Accepted,
     pub lifecycle_lags: Vec<LifecycleLag>,
+    /// Each running pool's name, with the addresses from which one of its gateways starts.
+    pub pool_peers: BTreeSet<(String, Vec<String>)>,
+    pub installation: Installation,
 }
 
 /// A bucket whose lifecycle rules have fallen behind.

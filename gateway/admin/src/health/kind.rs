@@ -3,6 +3,15 @@
 //! A kind's name is released: the admin API shows it, and events, alerts and acceptances are stored under it. Its sentence may change. A
 //! sentence uses the problem's `{subject}`, its `{measure}`, what that is compared with (`{of}`), and a `{detail}` that does not identify it.
 
+use hayloft_common::installation::Installation;
+
+/// The section of the manual for this installation. The guide has the steps for containers.
+pub(super) fn manual_for(installation: Installation, section: &mut String) {
+    if installation != Installation::Package && section.starts_with("installation.md#") {
+        Kind::OnlyEntry.manual().clone_into(section);
+    }
+}
+
 /// The texts that a sentence is made from.
 pub(super) struct Parts<'a> {
     pub(super) subject: &'a str,
@@ -239,6 +248,7 @@ kinds! {
     }
     "guide/gateways.md#keep-s3-running-without-your-home" {
         OnlyEntry "Zone {subject} is a single point of failure: it has the only gateway, and the only bridge between {detail}."
+        PoolNeedsZone "The gateways of the pool {subject} cannot start while {detail} is down, because they know no other address."
     }
     "guide/first-bucket.md#save-the-recovery-key" {
         RecoveryKeyOnMachine "The recovery key is still on this gateway's machine, and would be lost with it."

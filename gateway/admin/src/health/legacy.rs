@@ -33,6 +33,17 @@ pub(super) fn only_bridge(problem: &Problem) -> String {
     )
 }
 
+pub(super) fn halved_uplink(problem: &Problem) -> String {
+    if problem.advice.contains(", which cannot be reached: check the router's") {
+        return problem.text();
+    }
+    format!(
+        "{} If this lasts for a minute, a router prevents it: forward the RPC port (TCP 3901 by default) to one of them, and set its \
+         rpc_public_addr (in a container: HAYLOFT_PUBLIC_ADDRESS, and -p 3901:3901).",
+        problem.what()
+    )
+}
+
 pub(super) fn only_gateway(problem: &Problem) -> String {
     format!("{} Add one in another zone with `hayloft invite NAME --gateway`.", problem.what())
 }

@@ -3,9 +3,11 @@
 use super::tests::{apply, cluster, healthy_node, id, node, report, stop};
 use super::*;
 use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
+use hayloft_common::installation::Installation;
 use hayloft_common::layout::Role;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::admin::{HealthStatus, NodeState};
+use hayloft_proto::message::bridge::PunchObstacle;
 use hayloft_proto::message::membership::PeerLink;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ pub(super) fn with_open_ports(mut facts: Facts, open: &[usize]) -> Facts {
             rtt_micros: None,
             via: via(to),
             is_punched: false,
+            punch_obstacle: None,
         };
         report(&mut facts, from).peers = (0..count).filter(|to| *to != from).map(link).collect();
         let (node, is_open) = (node(&mut facts, from), open.contains(&from));
@@ -78,6 +81,32 @@ fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
     assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
 }
 
+#[test]
+fn help_for_a_container_opens_the_guide() {
+    let facts =
+        Facts { installation: Installation::Container, ..with_open_ports(cluster(&[0, 1, 2], 3), &[0]) };
+    assert_eq!(assess(&facts).warning_manual, ["guide/gateways.md#keep-s3-running-without-your-home"]);
+}
+
+#[test]
+fn a_pool_that_knows_one_of_several_open_sites_counts_in_the_verdict() {
+    let with_pool = |open: &[usize], peers: &[&str]| {
+        let peers = peers.iter().map(|peer| format!("{peer}.example.org:3901")).collect();
+        let facts = with_open_ports(cluster(&[0, 1, 2], 3), open);
+        let health = assess(&Facts { pool_peers: [("apps".to_owned(), peers)].into(), ..facts });
+        health.verdicts.unwrap().service + &health.warnings.concat()
+    };
+    let text = with_pool(&[0, 1], &["m0"]);
+    assert!(
+        text.contains("down, but the gateways of the pool apps cannot start while z0 is down."),
+        "{text}"
+    );
+    assert!(text.contains("HAYLOFT_STORAGE_PEERS=m0.example.org:3901,m1.example.org:3901`"), "{text}");
+    for (open, peers) in [(&[0, 1][..], &["m0", "m1"][..]), (&[0, 1], &["m0", "vpn"]), (&[0], &["m0"])] {
+        assert!(!with_pool(open, peers).contains("pool"), "{open:?} {peers:?}");
+    }
+}
+
 pub(super) fn punch(facts: &mut Facts, a: usize, b: usize) {
     for (from, to) in [(a, b), (b, a)] {
         report(facts, from).peers.iter_mut().for_each(|link| link.is_punched |= link.id == id(to));
@@ -108,7 +137,20 @@ fn the_warning_about_a_halved_uplink_names_its_cause() {
         let warning = routes::halved_uplinks(facts)["z0"].text();
         assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
     };
-    expect(&facts, &["a router prevents it", "-p 3901:3901"]);
+    expect(&facts, &["still trying", "rpc_public_addr"]);
+    for (obstacle, cause) in [
+        (
+            PunchObstacle::ProxiedPort("172.17.0.1".into()),
+            "m0 (00000000) sees both at 172.17.0.1, so a proxy",
+        ),
+        (PunchObstacle::Rootless(id(2)), "m2 (02020202) is on a rootless container network"),
+        (PunchObstacle::PortChanged(id(1)), "ports of m1 (01010101) are changed"),
+        (PunchObstacle::Dropped, "a router or firewall drops"),
+    ] {
+        let mut facts = Facts { installation: Installation::Container, ..facts.clone() };
+        report(&mut facts, 1).peers.iter_mut().for_each(|link| link.punch_obstacle = Some(obstacle.clone()));
+        expect(&facts, &[cause, "recreate its container"]);
+    }
 
     let members = vec![OldMember::Node { id: id(2), host: "m2".into(), version: "0.4".into() }];
     facts.unavailable = vec![UpgradeRequired { requirement: Capability::OriginOptions.into(), members }];

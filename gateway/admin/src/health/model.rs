@@ -83,11 +83,14 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
             forecast,
         }
     };
-    let warnings: Vec<_> = warnings(facts)
+    let mut warnings: Vec<_> = warnings(facts)
         .into_iter()
         .filter(|_| is_member)
         .map(|warning| warning.into_detail(&facts.accepted))
         .collect();
+    for warning in &mut warnings {
+        super::kind::manual_for(facts.installation, &mut warning.manual);
+    }
     // Omit the feed status during an outage: it cannot be refreshed, and stale data would look current.
     let feeds = facts.feeds.as_deref().filter(|_| status != HealthStatus::Unavailable);
     ClusterHealth {
@@ -149,6 +152,16 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
         complete: matches!(state, NodeState::Up | NodeState::Refilling)
             && report.is_some_and(|report| !facts.is_behind(id, report) && !report.has_staged_rows),
     })
+}
+
+/// Whether a node has all data of its partitions, so that another may be stopped. Unlike a copy, it may be full.
+pub(super) fn has_all_data(facts: &Facts, id: NodeId) -> bool {
+    let state = match facts.state(id) {
+        NodeState::ReadOnly => NodeState::Up,
+        state => state,
+    };
+    facts.layout.read_layout().roles.contains_key(&id)
+        && replica(facts, id, state).is_some_and(|replica| replica.complete && replica.not_serving.is_empty())
 }
 
 /// Counts the quorums and copies of all partitions. `full_witness` is a witness whose block spool is full; it counts as not writable.

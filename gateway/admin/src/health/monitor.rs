@@ -13,6 +13,7 @@ use crate::announce::Announcer;
 use hayloft_common::boxed;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
+use hayloft_common::installation::Installation;
 use hayloft_common::layout::{Loss, Partition};
 use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::setting::Targets;
@@ -74,6 +75,7 @@ struct State {
     announcer: Option<Arc<Announcer>>,
     stopped_gateways: BTreeSet<String>,
     secret_gateway_zones: BTreeSet<Option<String>>,
+    pool_peers: BTreeSet<(String, Vec<String>)>,
     is_s3_gated: bool,
     wants_traffic: bool,
     accepted: Accepted,
@@ -251,7 +253,7 @@ impl Monitor {
             .map(|member| (member.id, member.name.clone()))
             .collect();
         let accepts_secret = roster.as_ref().is_none_or(|roster| !roster.is_secret_retired());
-        let mut zones = BTreeSet::new();
+        let (mut zones, mut pool_peers) = (BTreeSet::new(), BTreeSet::new());
         if accepts_secret || !unannounced.is_empty() {
             let gateways = announcer.gateways(false).await;
             if !gateways.is_cluster_wide {
@@ -259,6 +261,10 @@ impl Monitor {
             }
             for running in gateways.running() {
                 unannounced.remove(&running.id);
+                let pool = roster.as_ref().and_then(|roster| roster.member(running.id));
+                pool_peers.extend(
+                    pool.filter(|_| is_pool(running.id)).map(|pool| (pool.name.clone(), running.start_peers)),
+                );
                 if is_pool(running.id)
                     || accepts_secret
                         && roster.as_ref().is_none_or(|roster| roster.member(running.id).is_none())
@@ -268,6 +274,7 @@ impl Monitor {
             }
         }
         let mut state = self.state.lock();
+        state.pool_peers = pool_peers;
         (state.stopped_gateways, state.secret_gateway_zones, state.cached_health) =
             (unannounced.into_values().collect(), zones, None);
     }
@@ -412,6 +419,8 @@ impl Monitor {
             workers: WorkerInfo::list(self.gateway.workers(), self.now()),
             stopped_gateways: state.stopped_gateways.clone(),
             secret_gateway_zones: state.secret_gateway_zones.clone(),
+            pool_peers: state.pool_peers.clone(),
+            installation: Installation::of_daemon(),
         }
     }
 

@@ -159,7 +159,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         ),
         NodeState::Unreachable if is_one_way => problem(
             Kind::NodeOneWay,
-            "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, it needs a bridge that every member can reach.",
+            &format!("Forward that port to the node, or correct its {}. Behind carrier-grade NAT, it needs a bridge that every member can reach.", facts.installation.address_setting()),
         )
         .detail(address),
         NodeState::Unreachable => {
@@ -167,8 +167,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
             problem(
                 Kind::NodeUnreachable,
-                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr. If its port is closed, \
-                 it needs a bridge: a node with an open port that does not set rpc_bridge = false.",
+                &format!("If this lasts, check the network and firewalls between them, and the node's {}. If its port is closed, \
+                 it needs a bridge: a node with an open port that does not set rpc_bridge = false.", facts.installation.address_setting()),
             )
             .detail(format!("{callers} cannot reach it at {address}"))
         }

@@ -1,12 +1,17 @@
-//! `/health/ready` and `/health/live`. They describe this gateway alone, so that a partial outage does not take every gateway out of service.
+//! `/health/ready`, `/health/live` and `/health/started`. They describe this machine alone, so that a partial outage does not take every gateway out of service.
 
+use super::model::has_all_data;
 use super::monitor::Monitor;
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::observe::Endpoint;
 use http::{HeaderValue, Response, StatusCode, header};
+use std::time::Duration;
 
 pub(crate) const READY_PATH: &str = "/health/ready";
 pub(crate) const LIVE_PATH: &str = "/health/live";
+pub(crate) const STARTED_PATH: &str = "/health/started";
+/// The route needs no token, so its callers share the nodes' reports for this long.
+const REPORT_AGE: Duration = Duration::from_secs(1);
 
 impl Monitor {
     /// Why this gateway should get no traffic. The text is public, so it names no node.
@@ -23,10 +28,30 @@ impl Monitor {
     }
 
     pub(crate) fn readiness(&self) -> Response<ResponseBody> {
-        match self.obstacle() {
-            Some(obstacle) => respond(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {obstacle}\n")),
-            None => respond(StatusCode::OK, "ready\n".into()),
-        }
+        verdict("ready", self.obstacle())
+    }
+
+    /// Whether a rolling restart may go on to the next machine: this gateway is ready, and the nodes beside it have all their data.
+    pub(crate) async fn startup(&self) -> Response<ResponseBody> {
+        self.poll_nodes_if_older(REPORT_AGE).await;
+        let facts = self.facts();
+        let is_done = |id| {
+            // A node without a role may be about to replace one that is down.
+            has_all_data(&facts, id)
+                || !facts.is_member(id)
+                    && facts.layout.storage_nodes().into_iter().all(|id| has_all_data(&facts, id))
+        };
+        let mut own = facts.nodes.iter().filter(|(_, node)| node.is_colocated && !node.removed);
+        let waiting =
+            own.any(|(id, _)| !is_done(*id)).then_some("its storage node does not count as a copy yet");
+        verdict("started", self.obstacle().or(waiting))
+    }
+}
+
+fn verdict(state: &str, obstacle: Option<&str>) -> Response<ResponseBody> {
+    match obstacle {
+        Some(obstacle) => respond(StatusCode::SERVICE_UNAVAILABLE, format!("not {state}: {obstacle}\n")),
+        None => respond(StatusCode::OK, format!("{state}\n")),
     }
 }
 

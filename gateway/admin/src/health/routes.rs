@@ -7,11 +7,8 @@ use super::registrar::AddressScope;
 use hayloft_common::capability::OldMember;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{BridgedRoute, NodeState};
+use hayloft_proto::message::bridge::PunchObstacle;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The step after forwarding a port.
-pub(crate) const ANNOUNCE_PORT: &str =
-    "set its rpc_public_addr (in a container: HAYLOFT_PUBLIC_ADDRESS, and -p 3901:3901)";
 
 /// A caller and the node that it calls. The caller `None` is this gateway.
 pub(super) type Pair = (Option<NodeId>, NodeId);
@@ -124,12 +121,36 @@ fn direct_route_advice(facts: &Facts, nodes: &BTreeSet<NodeId>) -> String {
         );
     }
     let has_old_node = facts.old_members().iter().any(|member| matches!(member, OldMember::Node { .. }));
-    let cause = if has_old_node {
-        "Nodes before 0.5 cannot open one: upgrade them, or"
-    } else {
-        "If this lasts for a minute, a router prevents it:"
-    };
-    format!("{cause} forward the RPC port (TCP 3901 by default) to one of them, and {ANNOUNCE_PORT}.")
+    let open_port = format!(
+        "forward the RPC port (TCP 3901 by default) to one of them, and {}.",
+        facts.installation.announce_port()
+    );
+    let links = nodes.iter().flat_map(|id| facts.links_to(*id)).filter(|(from, _)| nodes.contains(from));
+    let mut observed = links.filter_map(|(_, link)| Some((link.punch_obstacle.as_ref()?, link.via?)));
+    match observed.next() {
+        None if has_old_node => {
+            format!("Nodes of an earlier release do not report why: upgrade them, or {open_port}")
+        }
+        None => format!("They are still trying to open one. If this lasts, {open_port}"),
+        Some((PunchObstacle::ProxiedPort(seen), bridge)) => format!(
+            "{} sees both at {}, so a proxy in front of its port hides their addresses, as Docker Desktop, Synology and rootless Podman \
+             do. Run its container with `--network host`, or {open_port}",
+            facts.name(bridge),
+            seen.escape_debug()
+        ),
+        Some((PunchObstacle::Rootless(id), _)) => format!(
+            "{} is on a rootless container network, which changes its source ports. Run its container with `--network host`, or {open_port}",
+            facts.name(*id)
+        ),
+        Some((PunchObstacle::PortChanged(id), _)) => format!(
+            "The source ports of {} are changed on the way, by its router or by a rootless container network. Turn on the router's \
+             \"static port\" setting, run a rootless container with `--network host`, or {open_port}",
+            facts.name(*id)
+        ),
+        Some((PunchObstacle::Dropped, _)) => {
+            format!("Their addresses are right, but a router or firewall drops the connection: {open_port}")
+        }
+    }
 }
 
 /// Names the members that would lose contact, such as `lyon (01010101) and nice (02020202)`.

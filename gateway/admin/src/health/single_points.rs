@@ -7,7 +7,7 @@ use super::facts::{Facts, is_plain_name};
 use super::kind::Kind;
 use super::legacy;
 use super::problem::{Problem, Subject};
-use super::routes::{ANNOUNCE_PORT, Pair, endpoint_names, halved_uplinks, sole_bridges};
+use super::routes::{Pair, endpoint_names, halved_uplinks, sole_bridges};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::Unit;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub(super) fn single_points(facts: &Facts) -> Vec<Warning> {
             gateway_zone.take_if(|own| Some(*own) == zone && stopped_gateway(facts, own).is_none());
         all.push(only_bridge(facts, bridge, &pairs, uplink, entry_zone));
     }
-    all.extend(uplinks.into_values().map(Warning::risk));
+    all.extend(uplinks.into_values().map(halved_uplink));
     all.extend(gateway_zone.map(|zone| only_gateway(facts, zone)));
     all
 }
@@ -39,8 +39,10 @@ fn only_bridge(
     let closed: BTreeSet<NodeId> =
         pairs.iter().flat_map(|(from, to)| from.iter().chain([to])).copied().collect();
     let example = closed.iter().map(|id| facts.cli_name(*id)).min().unwrap_or_default();
-    let open_port =
-        format!("Forward the RPC port of a second machine, such as {example}, and {ANNOUNCE_PORT}");
+    let open_port = format!(
+        "Forward the RPC port of a second machine, such as {example}, and {}",
+        facts.installation.announce_port()
+    );
     let ends = endpoint_names(facts, pairs);
     let advice = format!("{open_port}, or add a server as a bridge with `hayloft invite relay --bridge`.");
     let mut problem = Problem::new(Kind::OnlyBridge, facts.subject(bridge), advice)
@@ -61,7 +63,12 @@ fn only_bridge(
             .detail(ends);
         parts.push(gateway);
     }
-    Warning::merged(problem, parts.into_iter().chain(uplink.map(Warning::risk)))
+    Warning::merged(problem, parts.into_iter().chain(uplink.map(halved_uplink)))
+}
+
+fn halved_uplink(problem: Problem) -> Warning {
+    let legacy_text = legacy::halved_uplink(&problem);
+    Warning::reworded_risk(problem, &legacy_text)
 }
 
 /// A machine outside `zone` whose gateway does not run.

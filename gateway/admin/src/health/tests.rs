@@ -112,6 +112,8 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         loss: None,
         has_open_review: false,
         lifecycle_lags: Vec::new(),
+        pool_peers: [].into(),
+        installation: hayloft_common::installation::Installation::Package,
         choices: hayloft_proto::roster::Choices::default(),
         is_revoked: false,
         replacements: BTreeMap::new(),
@@ -194,6 +196,7 @@ fn a_link_between_zones_has_the_shortest_round_trip_of_its_open_connections() {
         rtt_micros: Some(micros),
         via: None,
         is_punched: false,
+        punch_obstacle: None,
     };
     report(&mut facts, 0).peers = vec![link(1, true, 30_000), link(2, false, 1), link(3, false, 5)];
     report(&mut facts, 2).peers = vec![link(0, true, 12_500), link(1, true, 100)];
@@ -216,6 +219,7 @@ fn one_way_reachability_is_described_alike_from_both_sides() {
         rtt_micros: None,
         via: None,
         is_punched: false,
+        punch_obstacle: None,
     };
     report(&mut connected_view, 0).peers.push(link);
     let mut disconnected_view = connected_view.clone();

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, working_disks, zones_of};
 use super::losses::loss_sentence;
+use super::pools::pools_needing_a_zone;
 use super::routes::critical_zone;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Role, Share};
@@ -137,6 +138,11 @@ fn service(facts: &Facts, stats: &PartitionStats, redundancy: Redundancy) -> Str
             "S3 works, but can stop if another zone goes down.".to_owned()
         }
         (0, None) => "S3 works, but can stop if a zone goes down.".to_owned(),
-        (count, _) => format!("S3 keeps working with any {} down.", counted(count, "zone")),
+        (count, _) => {
+            let pool = pools_needing_a_zone(facts).pop_first().map(|(pool, zone)| {
+                format!(", but the gateways of the pool {pool} cannot start while {zone} is down")
+            });
+            format!("S3 keeps working with any {} down{}.", counted(count, "zone"), pool.unwrap_or_default())
+        }
     }
 }

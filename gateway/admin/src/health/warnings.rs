@@ -47,6 +47,7 @@ pub(crate) fn warnings(facts: &Facts) -> Vec<Warning> {
     all.extend(layout_risks(facts));
     all.extend(facts.nodes.keys().filter_map(|id| node_without_role(facts, *id)).map(Warning::risk));
     all.extend(single_points(facts));
+    all.extend(super::pools::pool_risks(facts).map(Warning::risk));
     let unfinished = [recovery_key(facts), upgrade(facts), conversion(facts)];
     all.extend(unfinished.into_iter().flatten().map(Warning::risk));
     all.sort_by_key(|warning| warning.level);

@@ -2,12 +2,13 @@
 //! invitation to the roster (the signed membership list).
 
 use super::{FULL_SCOPE, gateway_machines, replace};
-use crate::health::{ANNOUNCE_PORT, AddressScope, choose_registrar, encryption_state, is_plain_name};
+use crate::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::state::AdminCaller;
 use crate::{Admin, AdminError, AdminResult};
 use hayloft_common::config::size::format_duration;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
+use hayloft_common::installation::Installation;
 use hayloft_common::layout::Role;
 use hayloft_gateway_http::date;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, RegistrarInfo};
@@ -23,6 +24,7 @@ const DEFAULT_LIFETIME: Duration = Duration::from_hours(24);
 const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
 /// The maximum number of addresses in an invitation. Each one makes the token longer.
 const MAX_ADDRESSES: usize = 4;
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the checks that need no cluster state. Returns the grant (the machine's name, zone and roles) and the invitation's lifetime.
 fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
@@ -157,6 +159,19 @@ fn warnings(
 }
 
 impl Admin {
+    /// Warns of each address whose name has no record. A lookup that times out shows nothing.
+    async fn resolution_warnings(&self, addresses: &[String], installation: Installation) -> Vec<String> {
+        let net = &self.membership.cluster().env().net;
+        let check = async |address: &String| {
+            let error = tokio::time::timeout(RESOLVE_TIMEOUT, net.resolve(address)).await.ok()?.err()?;
+            Some(format!(
+                "The token names {address}, which does not resolve here ({error}). Check its DNS record, or correct {} and invite again.",
+                installation.address_setting()
+            ))
+        };
+        futures::future::join_all(addresses.iter().map(check)).await.into_iter().flatten().collect()
+    }
+
     pub(crate) async fn create_invitation(
         &self,
         caller: &AdminCaller,
@@ -181,7 +196,8 @@ impl Admin {
         let registrar = choose_registrar(&facts, &gateway_machines(&roster), &request.addresses).ok_or_else(|| {
             let text = format!(
                 "no connected node has an address that a new machine could reach: start one, or forward a node's RPC port \
-                 and {ANNOUNCE_PORT}, or give the address with --peer (`addresses`)"
+                 and {}, or give the address with --peer (`addresses`)",
+                facts.installation.announce_port()
             );
             AdminError::conflict("NoRegistrar", text)
         })?;
@@ -204,6 +220,7 @@ impl Admin {
             encryption: encryption_state(&facts),
             warnings: [
                 witness_warnings,
+                self.resolution_warnings(&registrar.addresses, facts.installation).await,
                 warnings(member.is_some() && !request.replace, &grant, &registrar, encryption_state(&facts)),
             ]
             .concat(),

@@ -34,7 +34,7 @@ pub(super) fn predecessors(roster: &Roster, facts: &Facts, name: &str) -> AdminR
         )
     } else if named.iter().any(|member| member.role.is_gateway()) {
         format!(
-            "{name} had a gateway, which only the recovery key can revoke: first run `hayloft remove {name} --yes`"
+            "{name} had a gateway, which only the recovery key can revoke: add --gateway, or first run `hayloft remove {name} --yes`"
         )
     } else if !has_live_majority(facts) {
         NO_MAJORITY.to_owned()

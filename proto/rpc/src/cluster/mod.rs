@@ -316,7 +316,7 @@ impl Cluster {
         if let Some(hook) = self.call_hook.get() {
             hook(node, M::METHOD, &head);
         }
-        let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
+        let span = tracing::debug_span!("call", message = M::NAME, node = %node.short(), otel.name = M::NAME);
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
         let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);

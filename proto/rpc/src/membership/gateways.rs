@@ -118,6 +118,7 @@ mod tests {
             zone: None,
             address: "[::]:3900".into(),
             version: "0.3.0".into(),
+            start_peers: Vec::new(),
         };
         AnnounceGateway {
             info,

@@ -169,6 +169,11 @@ impl Membership {
         &self.cluster
     }
 
+    /// The peers that this member knew at its start.
+    pub fn bootstrap_peers(&self) -> &[Peer] {
+        &self.bootstrap
+    }
+
     /// Every known storage node that is not forgotten, in order of id.
     pub fn peers(&self) -> Vec<PeerInfo> {
         self.with_own(self.others())

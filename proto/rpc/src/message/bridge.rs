@@ -43,6 +43,19 @@ pub struct PortAddresses {
     pub ipv6: Option<String>,
 }
 
+/// What a failed attempt at hole punching showed of the networks between two members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PunchObstacle {
+    /// The bridge sees both at this private IP address, which is neither's own.
+    ProxiedPort(String),
+    /// This member has the address that a rootless container network assigns.
+    Rootless(NodeId),
+    /// This member's connections reach the bridge from another port than they leave.
+    PortChanged(NodeId),
+    /// The addresses were right, and no connection came through.
+    Dropped,
+}
+
 /// Asks a node to dial the sender while the sender dials it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Punch {

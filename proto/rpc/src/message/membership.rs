@@ -397,7 +397,7 @@ impl Serialize for NodeReport {
 }
 
 /// A node's connection to another storage node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct PeerLink {
     pub id: NodeId,
     pub connected: bool,
@@ -412,8 +412,26 @@ pub struct PeerLink {
     #[serde(default)]
     pub via: Option<NodeId>,
     /// `via` has only helped to open the connection, and does not carry it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub is_punched: bool,
+    #[serde(default)]
+    pub punch_obstacle: Option<super::bridge::PunchObstacle>,
+}
+
+/// Leaves out empty fields at the end, like [`NodeStatus`].
+impl Serialize for PeerLink {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { id, connected, dial_error, inbound_only, rtt_micros, via, is_punched, punch_obstacle } =
+            self;
+        if punch_obstacle.is_some() {
+            (id, connected, dial_error, inbound_only, rtt_micros, via, is_punched, punch_obstacle)
+                .serialize(serializer)
+        } else if *is_punched {
+            (id, connected, dial_error, inbound_only, rtt_micros, via, is_punched).serialize(serializer)
+        } else {
+            (id, connected, dial_error, inbound_only, rtt_micros, via).serialize(serializer)
+        }
+    }
 }
 
 /// Asks for a node's traffic with other zones. Nodes up to 0.3 do not support this message.
@@ -449,6 +467,9 @@ pub struct GatewayInfo {
     /// The bind address of its S3 port.
     pub address: String,
     pub version: String,
+    /// Of a pool's gateway: the addresses of which one must answer when it starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub start_peers: Vec<String>,
 }
 
 /// Tells a storage node that a gateway is running. Nodes before 0.3 do not support this message.

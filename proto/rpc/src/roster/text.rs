@@ -168,7 +168,8 @@ impl FromStr for Token {
     type Err = TextError;
 
     fn from_str(text: &str) -> Result<Self, TextError> {
-        let all = digits(text);
+        // People paste the whole command of an invitation.
+        let all = digits(text.rsplit_once("hayloft join ").map_or(text, |(_, token)| token));
         if all.starts_with(&digits(POOL_PREFIX)) {
             return Err(TextError::PoolSecret);
         }

@@ -61,8 +61,8 @@ impl<'a> Machine<'a> {
         let daemon = Daemon::find(location, connection)?;
         let status = daemon.status().await?.with_context(|| {
             format!(
-                "the storage node is stopped, or still starting. Start its container, or run `sudo systemctl start {}`",
-                connection.instance.unit("storage")
+                "the storage node is stopped, or still starting. {}",
+                crate::local::start_advice(&connection.instance)
             )
         })?;
         ensure!(

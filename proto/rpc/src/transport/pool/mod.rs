@@ -154,6 +154,11 @@ impl Pool {
         self.bridge_to(id).filter(|_| !self.is_punched(id))
     }
 
+    /// Why the connection to a peer stays on its bridge, once an attempt to punch it has failed.
+    pub fn punch_obstacle(&self, id: NodeId) -> Option<crate::message::bridge::PunchObstacle> {
+        self.carrier_to(id).and(self.peer(id)?.punch_obstacle.lock().clone())
+    }
+
     /// The peers that this member reaches without sending through a third node.
     pub fn direct_peers(&self) -> Vec<NodeId> {
         self.inner.peers.read().values().filter(|peer| peer.is_direct()).map(|peer| peer.id).collect()

@@ -1,6 +1,7 @@
 //! The connection pool's state for one peer: its addresses, its route and its two connections.
 
 use crate::error::RpcError;
+use crate::message::bridge::PunchObstacle;
 use crate::transport::client::ConnectionHandle;
 use crate::transport::handshake::hello::Kind;
 use crate::transport::peer_stats::PeerMeter;
@@ -76,6 +77,8 @@ pub(super) struct Peer {
     pub(super) dialled_at: Mutex<Option<Duration>>,
     /// When the bulk connection was lost. Cleared when a reconnect fails for a reason other than a network outage, such as a refusal.
     pub(super) lost_at: Mutex<Option<Instant>>,
+    /// What the last attempt at hole punching observed, if it failed.
+    pub(super) punch_obstacle: Mutex<Option<PunchObstacle>>,
 }
 
 impl Peer {
@@ -95,6 +98,7 @@ impl Peer {
             untried: AtomicBool::new(true),
             dialled_at: Mutex::new(None),
             lost_at: Mutex::new(None),
+            punch_obstacle: Mutex::new(None),
         })
     }
 

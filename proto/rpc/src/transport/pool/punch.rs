@@ -7,7 +7,7 @@ use super::dial::{Connected, call};
 use super::peer::{Endpoint, Peer, Route, State};
 use super::shared::Inner;
 use crate::error::{RemoteCode, RpcError};
-use crate::message::bridge::{ListDirectPeers, ObserveAddress, PortAddresses, Punch, Ticket};
+use crate::message::bridge::{ListDirectPeers, ObserveAddress, PortAddresses, Punch, PunchObstacle, Ticket};
 use crate::transport::client::{self, ConnectionHandle};
 use crate::transport::handshake::HandshakeError;
 use crate::transport::handshake::hello::Kind;
@@ -18,6 +18,7 @@ use hayloft_common::env::{Accepted, Port};
 use hayloft_common::id::NodeId;
 use std::future::ready;
 use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,6 +34,8 @@ const MAX_DIALS: usize = 64;
 const REDIAL_PAUSE: Duration = Duration::from_millis(2);
 /// The most connections that one attempt examines.
 const MAX_CONNECTIONS: usize = 8;
+/// The address of every container on slirp4netns, which opens a new socket on the host for each connection.
+const ROOTLESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 100);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PunchError {
@@ -67,6 +70,29 @@ fn targets<'a>(own: &PortAddresses, peer: &'a PortAddresses) -> Vec<&'a str> {
     targets.sort_unstable();
     targets.dedup();
     targets
+}
+
+/// Why no connection opened between two ends. `None` if their addresses cannot be read.
+fn obstacle(ends: [(NodeId, &PortAddresses); 2]) -> Option<PunchObstacle> {
+    let parse = |text: &str| text.parse::<SocketAddr>().ok().map(|at| (at.ip().to_canonical(), at.port()));
+    let [one, other] =
+        ends.map(|(id, end)| Some((id, parse(&end.outside)?, parse(end.private.as_deref()?)?)));
+    let ends = [one?, other?];
+    let [(_, (seen, _), _), _] = ends;
+    let is_private = match seen {
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback(),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+    };
+    if is_private && ends.iter().all(|(_, outside, private)| outside.0 == seen && private.0 != seen) {
+        return Some(PunchObstacle::ProxiedPort(seen.to_string()));
+    }
+    let changed = || ends.iter().filter(|(_, outside, private)| outside.1 != private.1);
+    let rootless = changed().find(|(.., private)| private.0 == ROOTLESS_ADDRESS);
+    Some(match (rootless, changed().next()) {
+        (Some((id, ..)), _) => PunchObstacle::Rootless(*id),
+        (None, Some((id, ..))) => PunchObstacle::PortChanged(*id),
+        (None, None) => PunchObstacle::Dropped,
+    })
 }
 
 impl MappedPort {
@@ -123,12 +149,15 @@ impl Inner {
             };
             match handshake.await {
                 Ok(established) => {
+                    *peer.punch_obstacle.lock() = None;
                     return Ok((self.pace(peer.id, established, socket), Route::Punched(bridge)));
                 }
                 // Another host may have connected to the port.
                 Err(error) => failure = error.into(),
             }
         }
+        *peer.punch_obstacle.lock() =
+            obstacle([(self.secure.local_id(), &own.addresses), (peer.id, &addresses)]);
         Err(failure)
     }
 
@@ -181,6 +210,28 @@ async fn with_ticket(opened: Accepted, ticket: Ticket) -> Option<Accepted> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_obstacle_is_named_only_by_what_the_addresses_show() {
+        let (a, b) = (NodeId([1; 32]), NodeId([2; 32]));
+        let between = |one: (&str, &str), other: (&str, &str)| {
+            let [one, other] = [one, other].map(|(outside, private)| PortAddresses {
+                outside: outside.into(),
+                private: Some(private.into()),
+                ipv6: None,
+            });
+            obstacle([(a, &one), (b, &other)]).unwrap()
+        };
+        let kept = ("192.0.2.1:7", "172.17.0.2:7");
+        assert_eq!(between(kept, ("192.0.2.2:8", "172.17.0.2:8")), PunchObstacle::Dropped);
+        assert_eq!(between(kept, ("192.0.2.2:9", "172.17.0.2:8")), PunchObstacle::PortChanged(b));
+        assert_eq!(between(kept, ("192.0.2.1:9", "172.17.0.2:8")), PunchObstacle::PortChanged(b));
+        assert_eq!(between(("192.0.2.2:9", "10.0.2.100:8"), kept), PunchObstacle::Rootless(a));
+        assert_eq!(
+            between(("[::ffff:172.17.0.1]:1", "172.17.0.2:7"), ("172.17.0.1:2", "10.0.2.100:8")),
+            PunchObstacle::ProxiedPort("172.17.0.1".into())
+        );
+    }
 
     #[test]
     fn a_private_address_needs_a_common_router_and_ipv6_needs_both_ends() {
