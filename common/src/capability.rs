@@ -88,6 +88,7 @@ capabilities! {
     Invalidations since Release(0, 6), StorageNodes, "idle gateways that do not poll their buckets and feeds";
     WideBatches since Release(0, 6), StorageNodes, "K2V batches that read all their partition keys at once";
     GrantRemoval since Release(0, 6), AllMembers, "removing the rights on deleted buckets from access keys";
+    KeyTrusts since Release(0, 6), AllMembers, "access keys that trust an identity (`hayloft key trust`)";
 }
 
 /// One use of a capability.

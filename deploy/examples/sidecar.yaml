@@ -1,4 +1,5 @@
 # A gateway beside an application: see deploy/docs/gateways.md. It needs Kubernetes 1.29 or later.
+# Anyone who can read the secret `hayloft-pool` has all data. For a less trusted application, see deploy/docs/applications.md.
 apiVersion: v1
 kind: Pod
 metadata:

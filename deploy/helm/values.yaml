@@ -27,6 +27,11 @@ ingress:
   # A secret with a certificate for these hosts. Empty: plain HTTP.
   tlsSecret: ""
 
+# A job runs `hayloft apply` whenever this changes: see deploy/docs/provisioning.md. Set it with --set-file provision.file=hayloft.toml.
+provision:
+  file: ""
+  revoke: false
+
 # For the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -1,6 +1,6 @@
-"""Runs the Helm chart on a real Kubernetes, while a client without retries uses it. The tests share one release, and run in order.
+"""Runs the Helm chart on a real Kubernetes, while a client without retries uses it.
 
-Run by `deploy/scripts/test.sh kubernetes`, inside `kubernetes.sh`.
+The tests share one release, and run in order. Run by `deploy/scripts/test.sh kubernetes`, inside `kubernetes.sh`.
 """
 
 import contextlib
@@ -9,6 +9,7 @@ import os
 import pathlib
 import signal
 import subprocess
+import sys
 import threading
 import time
 import urllib.request
@@ -116,6 +117,38 @@ def test_an_installation_serves_at_once_with_three_copies(recovery_key: str) -> 
     with no_request_fails("installed"):
         assert "survives the loss of 2 zones" in hayloft(SERVERS[1], "status")
         time.sleep(3)
+
+
+def test_clients_need_only_a_service_accounts_token(recovery_key: str, tmp_path: pathlib.Path) -> None:
+    """The chart's job declares a key that fetches the issuer's keys, and the manual's commands one that is given them."""
+    issuer = json.loads(run("kubectl", "get", "--raw", "/.well-known/openid-configuration"))["issuer"]
+    role = ["--clusterrole=system:service-account-issuer-discovery", "--group=system:unauthenticated"]
+    run("kubectl", "create", "clusterrolebinding", "discovery", *role)
+    run("kubectl", "create", "serviceaccount", "web")
+    rule = {"issuer": issuer, "audience": "hayloft", "subject": "system:serviceaccount:default:web"}
+    trust = "".join(f"{name} = {json.dumps(value)}\n" for name, value in rule.items())
+    ca = json.dumps(get("configmap/kube-root-ca.crt", ".data.ca\\.crt"))
+    file = f'[[key]]\nid = "web"\n[[key.trust]]\n{trust}ca = {ca}\n[[bucket]]\nname = "shop"\nwrite = ["web"]\n'
+    (tmp_path / "hayloft.toml").write_text(file)
+    helm_upgrade(f"--set-file=provision.file={tmp_path}/hayloft.toml", "--wait", "--wait-for-jobs")
+
+    hayloft(SERVERS[0], "key", "create", "given", "--hide-secret")
+    hayloft(SERVERS[0], "bucket", "allow", "shop", "--read", "--write", "--key", "given")
+    options = [f"--{name}={value}" for name, value in rule.items()]
+    keys = run("kubectl", "get", "--raw", "/openid/v1/jwks")
+    hayloft(SERVERS[0], "key", "trust", "add", "given", *options, "--jwks-file", "-", given=keys)
+
+    (tmp_path / "token").write_text(run("kubectl", "create", "token", "web", "--audience=hayloft"))
+    for key in ("web", "given"):
+        variables = [f"HOME={tmp_path}", f"AWS_ENDPOINT_URL={endpoint()}", "AWS_REGION=hayloft"]
+        variables += [f"AWS_ROLE_ARN=arn:aws:iam::000000000000:role/{key}", f"AWS_WEB_IDENTITY_TOKEN_FILE={tmp_path}/token"]
+        for command in [
+            [sys.executable, "-c", f"import boto3; boto3.client('s3').put_object(Bucket='shop', Key='{key}/boto3')"],
+            [sys.executable, "-m", "awscli", "s3", "cp", f"{tmp_path}/token", f"s3://shop/{key}/cli"],
+            [str(ROOT / "target/clients/go-identity"), "shop", f"{key}/go"],
+        ]:
+            run("env", "--ignore-environment", *variables, *command)
+    assert json.loads(hayloft(SERVERS[1], "--json", "bucket", "info", "shop"))["objects"] == 6
 
 
 def test_a_rolling_upgrade_waits_for_a_slow_node(recovery_key: str) -> None:

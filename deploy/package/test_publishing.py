@@ -43,12 +43,13 @@ def registry(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         "auth": {"htpasswd": {"realm": "test", "path": str(users)}},
     }
     config.write_text(json.dumps(settings))
-    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
-    monkeypatch.setenv("REGISTRY_AUTH_FILE", str(tmp_path / "podman.json"))
-    monkeypatch.setenv("HELM_REGISTRY_CONFIG", str(tmp_path / "helm.json"))
     with subprocess.Popen(["docker-registry", "serve", config]) as server:
         try:
             eventually(lambda: socket.create_connection(("127.0.0.1", port)).close())
+            # Only now, because the registry takes any variable `REGISTRY_*` as a setting.
+            monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+            monkeypatch.setenv("REGISTRY_AUTH_FILE", str(tmp_path / "podman.json"))
+            monkeypatch.setenv("HELM_REGISTRY_CONFIG", str(tmp_path / "helm.json"))
             yield f"127.0.0.1:{port}"
         finally:
             server.kill()

@@ -102,6 +102,7 @@ def check_platform_settings(*settings: str) -> None:
         "service": {"type": "LoadBalancer", "annotations": {"b": "2"}},
         "ingress": {"enabled": True, "host": "s3.example.org", "consoleHost": "console.example.org", "tlsSecret": "tls"},
         "serviceMonitor": {"enabled": True},
+        "provision": {"file": "[[bucket]]\nname = 'photos'", "revoke": True},
     }
     objects = render(*settings, *(f"--set-json={name}={json.dumps(value)}" for name, value in values.items()))
     monitor = only(objects, "ServiceMonitor")

@@ -14,7 +14,7 @@
 #   deploy/scripts/test.sh simulator  500 new seeds of the simulator, optimised, and more of each workload
 #   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a nightly compiler
 #   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and publishes and runs the image and the guide; needs root, podman, runc and iptables
-#   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, podman and micromamba
+#   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, podman, Go and micromamba
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
@@ -218,6 +218,7 @@ kubernetes)
     python_tools requirements.txt
     chart_tools "$PWD/target/helm"
     kubernetes_tools "$PWD/target/kubernetes"
+    go -C loadtest/acceptance/sdks/go build -o "$PWD/target/clients/go-identity" ./identity
     step "the chart on Kubernetes"
     deploy/package/kubernetes.sh target/dist/*.image.tar .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package/test_kubernetes.py "$@"
     ;;

@@ -16,7 +16,7 @@ export function websiteAddress({ website }, name) {
     return notice(
       "warn",
       "This gateway does not serve websites. Set ",
-      setting("s3_web.bind_addr"),
+      ...setting("s3_web.bind_addr"),
       ". ",
       manualLink("s3#websites"),
     );

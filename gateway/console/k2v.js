@@ -267,7 +267,7 @@ export async function showK2v(place, session, [bucket, partitionKey]) {
   ];
   place.append(pageHeader("K2V", { text }));
   if (isAvailable) return showBuckets(place, session);
-  const enable = ["Set ", setting("k2v_api.api_bind_addr"), ", and restart it."];
+  const enable = ["Set ", ...setting("k2v_api.api_bind_addr"), ", and restart it."];
   place.append(
     session.k2v
       ? empty(

@@ -1,11 +1,13 @@
 // One access key: what it can do in each bucket, and where each right comes from.
 
 import { rightsText, tags } from "./access.js";
+import { activityCard } from "./activity.js";
 import { act, read } from "./api.js";
 import { credentials } from "./clients.js";
 import { h, replace } from "./dom.js";
 import { expiryChange, expiryField, expiryText } from "./expiry.js";
 import { moment } from "./format.js";
+import { trustsCard } from "./key-trusts.js";
 import {
   ask,
   badge,
@@ -200,7 +202,7 @@ function deleteKey({ name, accessKeyId: id }) {
  */
 export async function showKey(place, session, id) {
   const reload = async () => {
-    const key = await read("GetKeyInfo", { id, access: "true" });
+    const [key, trusts] = await Promise.all([read("GetKeyInfo", { id, access: "true" }), trustsCard(id, reload)]);
     const reveal = async () => {
       const first = key.buckets[0];
       showCredentials(session, await read("GetKeyInfo", { id, showSecretKey: "true" }), first && bucketName(first));
@@ -223,6 +225,8 @@ export async function showKey(place, session, id) {
         notice("bad", "This key has expired, so all its requests are refused. Edit it to set a later date."),
       h("section", { class: "card key-details", "aria-label": "Details" }, details),
       accessCard(key, reload),
+      activityCard({ accessKeyId: id }),
+      trusts,
     );
   };
   await reload();

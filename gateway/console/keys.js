@@ -1,5 +1,6 @@
 // The list of access keys, and creating and importing one.
 
+import { lastUse } from "./activity.js";
 import { Refused, act, read } from "./api.js";
 import { h, replace } from "./dom.js";
 import { expiryChange, expiryField, expiryText } from "./expiry.js";
@@ -34,11 +35,21 @@ function bucketsCell(buckets) {
   return h("span", { class: "chips" }, named, more > 0 && h("small", {}, `and ${more} more`));
 }
 
-/** @param {ListedKey} key */
-function row(key) {
+/**
+ * @param {ListedKey} key
+ * @param {Api.ActivityReport | undefined} used
+ */
+function row(key, used) {
+  const entry = used?.entries.find(({ id }) => id === key.accessKeyId);
   const link = h("a", { href: keyAddress(key.accessKeyId) }, key.name || "Unnamed key");
   const id = h("small", {}, h("code", {}, key.accessKeyId));
-  return [[link, id], bucketsCell(key.buckets), moment(key.created), expiryText(key)];
+  return [
+    [link, id],
+    bucketsCell(key.buckets),
+    moment(key.created),
+    expiryText(key),
+    used ? lastUse(used, entry) : h("span", { class: "soft" }, "Unknown"),
+  ];
 }
 
 /**
@@ -90,7 +101,9 @@ function importKey() {
 /** @type {import("./app.js").Page} */
 export async function showKeys(place, session, [id]) {
   if (id) return showKey(place, session, id);
+  const activity = read("GetActivity").catch(() => undefined);
   let keys = await listKeys();
+  const used = await activity;
   let wanted = "";
   let limit = PAGE_SIZE;
   const list = h("div", { class: "stack" });
@@ -108,10 +121,10 @@ export async function showKeys(place, session, [id]) {
     const nothing = keys.length
       ? empty("search", "No matching keys", "The search covers names, IDs and buckets.")
       : empty("key", "No access keys yet", "Create a key for each person or program that uses your buckets.");
-    const rows = found.slice(0, limit).map(row);
+    const rows = found.slice(0, limit).map((key) => row(key, used));
     replace(
       list,
-      rows.length ? table("Access keys", ["Key", "Buckets", "~Created", "Expires"], rows) : nothing,
+      rows.length ? table("Access keys", ["Key", "Buckets", "~Created", "Expires", "Last used"], rows) : nothing,
       found.length > limit && button("Show more", showMore),
     );
   }

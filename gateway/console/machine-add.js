@@ -86,7 +86,12 @@ function joinCommands({ isPackage, image }, invitation) {
       getImage,
     ],
     Package: [
-      h("p", {}, manualLink("installation#install-the-program", "Install Hayloft"), " on the new machine, and run this there:"),
+      h(
+        "p",
+        {},
+        manualLink("installation#install-the-program", "Install Hayloft"),
+        " on the new machine, and run this there:",
+      ),
       copyable(`sudo hayloft join ${token}${bridgeOnly ? " --public-address HOST" : ""}`, "the join command"),
     ],
   };
@@ -110,12 +115,9 @@ function instructions(session, invitation) {
   const { name, zone, gateway, bridgeOnly, witness, expires, replaces, warnings } = invitation;
   const invite = `hayloft invite ${shellWord(name)}${zone === name ? "" : ` --zone=${shellWord(zone)}`} --gateway`;
   const commands = gateway
-    ? [
-        ...recoveryKeyCommand("Inviting a gateway", invite),
-        h("p", {}, "It prints the command for the new machine."),
-      ]
+    ? [...recoveryKeyCommand("Inviting a gateway", invite), h("p", {}, "It prints the command for the new machine.")]
     : [
-        joinCommands(session, invitation),
+        ...joinCommands(session, invitation),
         bridgeOnly && h("p", {}, "Replace ", h("code", {}, "HOST"), " with the machine's public name or IP address."),
         witness &&
           h(

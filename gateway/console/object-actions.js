@@ -56,7 +56,7 @@ export function share(bucket, key, version) {
         notice(
           "warn",
           `This link names ${hostname}, so it works only on this machine. Set `,
-          setting("s3_api.public_url", "HAYLOFT_PUBLIC_URL"),
+          ...setting("s3_api.public_url", "HAYLOFT_PUBLIC_URL"),
           " to the address at which others reach S3.",
         ),
     );

@@ -1,5 +1,6 @@
 // A bucket's tabs other than its objects, and the Settings tab itself.
 
+import { activityCard } from "./activity.js";
 import { act, read } from "./api.js";
 import { accessTab } from "./bucket-access.js";
 import { editDocument, policyTab } from "./bucket-documents.js";
@@ -241,6 +242,7 @@ async function settingsTab(bucket) {
   return [
     origin && migrationCard(bucket.name, origin),
     h("div", { class: "columns" }, detailsCard(bucket), quotaCard(bucket)),
+    !bucket.session.accessKeyId && activityCard({ bucketId: bucket.info.id }),
     h("div", { class: "columns" }, aliasCard(bucket), documentsCard(bucket)),
     storageClassCard(bucket),
     offlineReadsCard(bucket),

@@ -89,6 +89,9 @@ class Behaviour:
     user_info_signer: SigningKey | None = None
     token_path: str = "/token"
     scopes: tuple[str, ...] = ("openid", "email", "profile")
+    # Seconds before it answers a GET, and the status that it then sends in place of the answer.
+    delay: float = 0
+    failure: int | None = None
 
 
 class Provider(http.server.ThreadingHTTPServer):
@@ -98,6 +101,7 @@ class Provider(http.server.ThreadingHTTPServer):
         self.issuer = f"{self.url}/realm/"
         self.behaviour = Behaviour()
         self.request: dict[str, str] = {}
+        self.reads = 0
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def settings(self, *operators: str) -> str:
@@ -139,7 +143,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         provider, behaviour = self.server, self.server.behaviour
         path, _, query = self.path.partition("?")
-        if path == "/realm/.well-known/openid-configuration":
+        provider.reads += 1
+        time.sleep(behaviour.delay)
+        if behaviour.failure:
+            self.answer(behaviour.failure)
+        elif path == "/realm/.well-known/openid-configuration":
             self.answer(200, provider.metadata())
         elif path == "/keys":
             self.answer(200, {"keys": [key.jwk() for key in behaviour.published]} if behaviour.published else {})

@@ -97,6 +97,11 @@ def use_tokens_and_keys(api: Api) -> None:
     api("ImportKey", {"accessKeyId": "GK" + "1" * 24, "secretAccessKey": "2" * 64, "name": "imported"})
     api("ListKeys", offset=0, limit=10)
     api("ListKeysInfo")
+    rule = {"issuer": "cluster", "audience": "s3", "subject": "app", "jwks": '{"keys": [{"kty": "RSA"}]}'}
+    trust = api("AddKeyTrust", {"accessKeyId": key, "rule": rule})["id"]
+    api("ListKeyTrusts", accessKeyId=key)
+    api("RemoveKeyTrust", id=trust)
+    api("GetActivity")
     api("DeleteKey", id=key)
     assert api.attempt("GetKeyInfo", id=key)[0] == 404
 

@@ -218,7 +218,7 @@ def test_it_stands_where_minio_stood(new_server: NewServer) -> None:
     error = error_of(s3.put_object, Bucket="photos", Key="a.tar", Metadata={"snowball-auto-extract": "true"})
     assert error["Code"] == "NotImplemented" and [o["Key"] for o in s3.list_objects_v2(Bucket="photos")["Contents"]] == ["a"]
     role = {"RoleArn": "arn:aws:iam::0:role/any", "RoleSessionName": "any", "WebIdentityToken": "token"}
-    assert "AssumeRole with" in error_of(server.client(service="sts").assume_role_with_web_identity, **role)["Message"]
+    assert "not a signed JWT" in error_of(server.client(service="sts").assume_role_with_web_identity, **role)["Message"]
     server.stop()
 
     server.start(**KEY, HAYLOFT_BUCKETS="minio:download").ready()

@@ -127,3 +127,27 @@ def test_an_omitted_flag_can_be_assumed(own_cluster: Cluster, provider: Provider
     assert sign_on(own_cluster, provider, Behaviour(address)) == "operator"
     assert UNVERIFIED in sign_on(own_cluster, provider, Behaviour(address | {"email_verified": False}))
     assert UNVERIFIED in sign_on(own_cluster, provider, Behaviour(address, address | {"email_verified": False}))
+
+
+def test_a_group_gets_a_keys_buckets_until_its_trust_ends(home: Cluster, provider: Provider) -> None:
+    home.ctl("key", "create", "design")
+    home.ctl("bucket", "create", "drawings")
+    home.ctl("bucket", "allow", "drawings", "--read", "--write", "--key", "design")
+    member = Behaviour({"groups": ["designers"]}, scopes=WITH_GROUPS)
+    add = ["key", "trust", "add", "design", "--issuer", provider.issuer, "--group", "designers", "--audience"]
+    home.ctl(*add, "wiki")
+    assert "no access key trusts" in sign_on(home, provider, member)
+    trust = home.ctl(*add, "hayloft")["id"]
+    assert sign_on(home, provider, member) == "key design"
+    assert sign_on(home, provider, Behaviour(BERT | member.claims, scopes=WITH_GROUPS)) == "key bert@example.org"
+
+    provider.behaviour = member
+    reply = fetch(f"{console(home)}/sign-in")
+    cookie = fetch(fetch(reply.headers["location"]).headers["location"], reply.cookie).cookie
+    assert fetch(f"{console(home)}/s3/drawings/a", cookie, "PUT", b"hay").status == 200
+    link = fetch(f"{console(home)}/share", cookie, "POST", b'{"bucket": "drawings", "object": "a", "seconds": 600}').json()[
+        "url"
+    ]
+    assert fetch(link).body == b"hay"
+    home.ctl("key", "trust", "remove", trust)
+    assert (fetch(f"{console(home)}/s3/drawings/a", cookie).status, fetch(link).status) == (401, 400)

@@ -2,8 +2,8 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, completeness, decode, encode, feed, flow, invalidation, k2v, membership,
-    operate, point, recovery, reseal, stale, sync, table,
+    Message, activity, block, bridge, cas, completeness, decode, encode, feed, flow, invalidation, k2v,
+    membership, operate, point, recovery, reseal, stale, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -127,6 +127,8 @@ fn message_and_reply_encodings_are_stable() {
         invalidation::AwaitInvalidations,
         k2v::ReadK2vItemsWithin,
         k2v::ReadK2vRangeWithin,
+        activity::RecordActivity,
+        activity::ReadActivity,
     };
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/rpc/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());

@@ -3,6 +3,7 @@
 //! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. `process.rs` passes the
 //! real ones and waits for the stop signal.
 
+mod activity;
 mod background;
 
 use crate::adoption;
@@ -106,6 +107,7 @@ impl Running {
             plane.commit.watchers().invalidations.end_waits();
         }
         self.server.stop(STOP_GRACE).await;
+        activity::save(&self.background).await;
         let engine = self.node.rows.engine.clone();
         if let Err(error) = checkpoint::advance(&self.node, true).await {
             tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
@@ -239,7 +241,8 @@ pub async fn start_wrapped(
         recovery.discard();
     }
     checkpoint::replay(&node, recovery).await?;
-    let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots, mirror));
+    let background =
+        activity::start(Background::new(node.clone(), parts.settings, parts.snapshots, mirror)).await;
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
     let mut server = server::serve(env.clone(), listener, local, secure, member, wrap(service), parts.rpc);

@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 mod account;
+mod activity;
 pub mod adoption;
 pub mod arrivals;
 pub mod blocks;

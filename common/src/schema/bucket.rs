@@ -125,6 +125,30 @@ impl Row for AliasRow {
     }
 }
 
+/// S3's rules for bucket names. The error is the rule that `name` breaks.
+pub fn check_bucket_name(name: &str) -> Result<(), &'static str> {
+    let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    if !(3..=63).contains(&name.len()) {
+        return Err("it must have 3 to 63 characters");
+    }
+    if !name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.') {
+        return Err("it may contain only lower-case letters, digits, dots and hyphens");
+    }
+    if !is_valid_edge(name.chars().next()) || !is_valid_edge(name.chars().last()) {
+        return Err("it must begin and end with a letter or digit");
+    }
+    if name.contains("..") || name.contains(".-") || name.contains("-.") {
+        return Err("a dot must be between letters or digits");
+    }
+    if name.split('.').count() == 4 && name.split('.').all(|p| p.parse::<u8>().is_ok()) {
+        return Err("it must not look like an IP address");
+    }
+    if name.starts_with("xn--") || name.ends_with("-s3alias") || name.ends_with("--ol-s3") {
+        return Err("xn--, -s3alias and --ol-s3 are reserved");
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

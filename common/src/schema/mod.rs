@@ -24,7 +24,7 @@ mod version;
 
 pub use admin_token::AdminTokenRow;
 pub use block_ref::{BlockOwner, BlockRefRow};
-pub use bucket::{AliasRow, BucketRow, Quotas};
+pub use bucket::{AliasRow, BucketRow, Quotas, check_bucket_name};
 pub use checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 pub use feed::FeedRow;
 pub use floor::FloorRow;

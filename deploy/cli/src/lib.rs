@@ -22,6 +22,7 @@ pub mod instance;
 pub mod k2v;
 pub mod local;
 pub mod lock;
+mod provision;
 pub mod recovery_key;
 pub mod rotate_secret;
 pub mod s3;

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 /// Each heading with its commands. A command that is missing here is listed under the last heading.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Set up", &["server", "init", "sign-in", "invite", "join", "add-peer", "plan", "dev"]),
-    ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
+    ("Store data", &["bucket", "key", "apply", "dump", "target", "import", "watch", "k2v", "lock"]),
     ("Monitor", &["status", "health", "accept", "events", "worker", "drill"]),
     ("Change the cluster", &["machines", "remove", "layout", "node"]),
     ("Host a node", &["disk", "capacity", "bandwidth", "leave"]),

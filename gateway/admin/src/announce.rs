@@ -4,6 +4,7 @@
 //!
 //! An idle gateway sends every announcement to its nearest node, and updates the other nodes less often.
 
+use crate::activity_counter::ActivityCounter;
 use futures::future::join_all;
 use hayloft_common::boxed;
 use hayloft_common::env::Env;
@@ -46,6 +47,7 @@ pub struct Announcer {
     /// A local copy of this gateway's announcements, so that it is listed even if no storage node responds.
     own: Directory,
     pub bandwidth: Arc<Bandwidth>,
+    pub activity: Arc<ActivityCounter>,
 }
 
 /// The known gateways, deduplicated.
@@ -98,7 +100,8 @@ impl Announcer {
             env.now(),
         );
         let bandwidth = Bandwidth::new(membership.cluster().clone());
-        Arc::new(Self { env, membership, info, sources: Mutex::default(), own, bandwidth })
+        let activity = ActivityCounter::new(env.clone(), membership.clone());
+        Arc::new(Self { env, membership, info, sources: Mutex::default(), own, bandwidth, activity })
     }
 
     /// Adds a listener's request metrics to the announced traffic.

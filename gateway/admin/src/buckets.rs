@@ -2,12 +2,14 @@
 
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
-use super::{Admin, AdminError, AdminResult, Call, access, aws_json};
+use super::{Admin, AdminError, AdminResult, Call, access};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
-use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
+use hayloft_common::schema::setting::{
+    BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning, aws_json,
+};
 use hayloft_common::schema::{self, BucketRow, KeyId, KeyRow, Permissions};
 use hayloft_gateway_api::s3::xml::encode_setting;
 use hayloft_gateway_data::limits::CONTROL_PROPAGATION;

@@ -280,6 +280,8 @@ impl Admin {
                 format!("changed {}{}", subject?, credential_details(body, true))
             }
             E::DeleteKey | E::DeleteAdminToken => format!("deleted {}", subject?),
+            E::AddKeyTrust => format!("made {} trust {}", subject?, action.details.first()?),
+            E::RemoveKeyTrust => format!("ended the trust of {} in {}", subject?, action.details.first()?),
             E::CreateTarget => target_change("added", call, action),
             E::UpdateTarget => target_change("changed", call, action),
             E::DeleteTarget => target_change("removed", call, action),

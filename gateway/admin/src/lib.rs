@@ -8,10 +8,11 @@
 mod accept;
 mod access;
 mod action;
+mod activity;
+mod activity_counter;
 mod alerts;
 mod announce;
 mod audit;
-mod aws_json;
 mod bandwidth;
 mod buckets;
 mod changes;
@@ -43,6 +44,7 @@ mod state;
 mod strict;
 mod targets;
 mod tokens;
+mod trusts;
 mod watch;
 
 use crate::health::readiness;
@@ -91,6 +93,7 @@ pub struct Admin {
     pub announcer: Arc<Announcer>,
 }
 
+pub use activity_counter::ActivityCounter;
 pub use alerts::Alerts;
 pub use announce::Announcer;
 pub use compliance::Compliance;
@@ -426,6 +429,10 @@ impl Admin {
             Endpoint::ImportKey => json(&self.import_key(call).await?),
             Endpoint::UpdateKey => json(&self.update_key(call).await?),
             Endpoint::DeleteKey => json(&self.delete_key(call).await?),
+            Endpoint::ListKeyTrusts => json(&self.list_trusts(call).await?),
+            Endpoint::AddKeyTrust => json(&self.add_trust(call).await?),
+            Endpoint::RemoveKeyTrust => json(&self.remove_trust(call).await?),
+            Endpoint::GetActivity => json(&self.activity(call).await?),
             Endpoint::ListBuckets => json(&self.list_buckets(call).await?),
             Endpoint::GetBucketInfo => json(&self.bucket_info(call).await?),
             Endpoint::CreateBucket => json(&self.create_bucket(call).await?),

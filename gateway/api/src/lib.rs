@@ -6,6 +6,7 @@
 pub mod auth;
 pub mod authorize;
 pub mod cors;
+pub mod identity;
 pub mod k2v;
 pub mod offline;
 pub mod pipeline;

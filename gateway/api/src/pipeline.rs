@@ -193,6 +193,9 @@ impl<A: Api> Pipeline<A> {
         } else {
             let attempt = auth::Attempt::new(&self.gateway);
             let result = auth::authenticate(&self.auth, now_secs, signed, &attempt).await;
+            if result.is_err() {
+                auth::note_claimed_key(signed);
+            }
             attempt.finish(&info.peer, result).await.map_err(PipelineError::from)?
         };
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await

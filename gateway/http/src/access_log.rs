@@ -63,6 +63,9 @@ pub struct Details {
     /// The access key id. Set only after the request's signature has been verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_key: Option<String>,
+    /// The subject of the identity token from which the request's credentials come.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
     /// The ID of the bucket that an admin request acted on.

@@ -7,6 +7,7 @@
 
 pub mod access_log;
 pub mod acme;
+pub mod attribution;
 mod backpressure;
 pub mod body;
 pub mod conditional;

@@ -1,5 +1,6 @@
 //! The server's per-request hook, which the daemon's telemetry implements.
 
+use super::attribution::Attribution;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ pub struct Finished {
 pub trait Observer: Send + Sync + 'static {
     /// Called once for each request, when it is over.
     fn finished(&self, request: &Finished);
+
+    /// Called after [`Observer::finished`].
+    fn attribute(&self, _request: &Finished, _attribution: Attribution) {}
 }
 
 /// Totals over all ports since the gateway started.

@@ -4,6 +4,7 @@
 //! response, gives each request a span and one report to the [`Observer`], and shuts down gracefully. The [`Handler`] interprets requests.
 
 use super::access_log::{self, AccessLog, Details, Record};
+use super::attribution;
 use super::backpressure::Backpressure;
 use super::body::{self, ReadProgress, RequestBody, ResponseBody};
 use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
@@ -419,6 +420,7 @@ async fn serve_request(
             bytes_received: 0,
         },
         record: config.access_log.as_ref().map(|log| access_record(&parts, &info, (log.clone(), config.api))),
+        attribution: Arc::default(),
         read: ReadProgress::default(),
         _slot: info.slot.clone(),
         _active: active,
@@ -446,9 +448,10 @@ async fn serve_request(
         *info.slot.0.lock() = Some(permit);
         let request = Request::from_parts(parts, body);
         let has_body = is_http_1 && !progress.has_ended();
+        let handled = attribution::scope(report.attribution.clone(), shared.handler.handle(request, info));
         tokio::select! {
             biased; // The handler has priority; `Backpressure::watch` only runs timers.
-            response = lazy_span.scope(access_log::with_record(report.record.clone(), shared.handler.handle(request, info))) => response,
+            response = lazy_span.scope(access_log::with_record(report.record.clone(), handled)) => response,
             never = Backpressure::new(&connection, accepts_interim).watch(&progress, &socket), if has_body => match never {},
         }
     } else {
@@ -520,6 +523,7 @@ struct Report {
     began: Duration,
     finished: Finished,
     record: Option<Record>,
+    attribution: attribution::Shared,
     read: ReadProgress,
     _slot: Slot, // Held until the response is sent, unless the handler releases it.
     _active: Active,
@@ -530,6 +534,7 @@ impl Drop for Report {
         self.finished.bytes_received = self.read.bytes();
         self.finished.duration = self.shared.env.now().saturating_sub(self.began);
         self.shared.observer.finished(&self.finished);
+        self.shared.observer.attribute(&self.finished, std::mem::take(&mut self.attribution.lock()));
         if let Some((log, record)) = self.shared.config.access_log.as_ref().zip(self.record.as_ref()) {
             log.add(self.shared.env.wall_millis(), &self.finished, &mut record.lock());
         }

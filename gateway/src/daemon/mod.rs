@@ -192,6 +192,11 @@ pub async fn run(
     let ports = Ports::new(config, &env, metrics.clone(), core.traffic.clone(), announcer)?;
     let announcing = ports.stop.clone().run_until_cancelled_owned(ports.announcer.clone().run());
     env.spawn("announce the gateway", async move { _ = announcing.await });
+    let counting = ports
+        .stop
+        .clone()
+        .run_until_cancelled_owned(ports.announcer.activity.clone().run(core.gateway.clone()));
+    env.spawn("count activity", async move { _ = counting.await });
     let mut acme = open_acme(config, &core).await?;
     let tls = load_tls(config, &env, &ports.stop).await?.or(acme.as_ref().map(Acme::tls));
     let secure = tls.is_some();
@@ -267,7 +272,7 @@ async fn shut_down(core: &Core, ports: &Ports, delivery: Delivery, delay: Durati
     let drain = async {
         tokio::time::sleep(delay).await;
         ports.close().await;
-        ports.announcer.deregister().await;
+        tokio::join!(ports.announcer.deregister(), ports.announcer.activity.report(&core.gateway));
     };
     let hand_over = async {
         delivery.stop().await;

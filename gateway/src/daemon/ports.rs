@@ -1,7 +1,9 @@
 //! Opens and closes a gateway's HTTP ports.
 
+use crate::admin::ActivityCounter;
 use crate::admin::Announcer;
 use crate::http::access_log::AccessLog;
+use crate::http::attribution::Attribution;
 use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::Tls;
@@ -21,7 +23,7 @@ use tokio_util::task::TaskTracker;
 const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
 
 /// Records a port's requests in the metrics.
-struct MetricsObserver(ApiMetrics, Arc<Traffic>);
+struct MetricsObserver(ApiMetrics, Arc<Traffic>, Arc<ActivityCounter>);
 
 impl Observer for MetricsObserver {
     fn finished(&self, request: &Finished) {
@@ -30,6 +32,10 @@ impl Observer for MetricsObserver {
         if !OPERATOR_PORTS.contains(&request.api) {
             self.1.add(request);
         }
+    }
+
+    fn attribute(&self, request: &Finished, attribution: Attribution) {
+        self.2.count(request, attribution);
     }
 }
 
@@ -102,7 +108,8 @@ impl Ports {
         if !OPERATOR_PORTS.contains(&api) {
             self.announcer.add_traffic_source(metrics.clone());
         }
-        let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
+        let observer =
+            Arc::new(MetricsObserver(metrics, self.traffic.clone(), self.announcer.activity.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
         config.is_draining = self.is_draining.clone();

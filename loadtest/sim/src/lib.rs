@@ -93,6 +93,7 @@ mod thin_links;
 mod time_bounds;
 mod transfers;
 mod trials;
+mod trusts;
 mod workload;
 mod world;
 

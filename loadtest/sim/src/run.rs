@@ -311,6 +311,9 @@ fn start_faults_and_operators(ctx: &SimContext, options: &Options, ledger: &Ledg
     // A dishonest node may hide a row from any quorum that it is in.
     if world.knobs.encryption.dishonesty == crate::options::Dishonesty::Off {
         world.spawn_round_task("control tables", control::run(ctx.clone(), until));
+        if options.bug.is_none() {
+            world.spawn_round_task("trusts", crate::trusts::run(ctx.clone(), until));
+        }
     }
     if options.commands {
         world.spawn_round_task("commands", commands::run(ctx.clone(), until));

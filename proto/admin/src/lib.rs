@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 mod access;
+mod activity;
 mod bandwidth;
 mod encryption;
 mod error;
@@ -28,9 +29,11 @@ mod status;
 mod storage_class;
 mod target;
 mod token;
+mod trust;
 mod website;
 
 pub use access::*;
+pub use activity::*;
 pub use bandwidth::*;
 pub use encryption::*;
 pub use error::*;
@@ -58,6 +61,7 @@ use std::collections::BTreeMap;
 pub use storage_class::*;
 pub use target::*;
 pub use token::*;
+pub use trust::*;
 pub use website::*;
 
 macro_rules! endpoints {
@@ -122,6 +126,10 @@ endpoints! {
     ImportKey POST,
     UpdateKey POST,
     DeleteKey POST,
+    ListKeyTrusts GET,
+    AddKeyTrust POST,
+    RemoveKeyTrust POST,
+    GetActivity GET,
     ListBuckets GET,
     ListBucketsInfo GET,
     GetBucketInfo GET,

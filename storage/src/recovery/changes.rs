@@ -23,7 +23,7 @@ pub(super) struct Changes {
     /// Empty if `bytes` exceeds [`MAX_BYTES`].
     pub(super) list: Vec<Change>,
     pub(super) bytes: usize,
-    /// False if the changes only record the progress of background work, which does not justify spinning up a disk.
+    /// False if the changes only record the progress of background work or the use of keys and buckets, which does not justify spinning up a disk.
     is_significant: bool,
     /// Whether they include rows or the block index.
     has_data: bool,
@@ -35,6 +35,7 @@ impl Changes {
         self.is_significant |= batch.iter().any(|(space, key, _)| {
             space != Space::Node
                 || !(key.starts_with(ROUND_PREFIX)
+                    || key.starts_with(crate::activity::KEY_PREFIX)
                     || [schedule::KEY, schedule::HOURLY_KEY].contains(&&key[..]))
         });
         self.has_data =

@@ -3,6 +3,7 @@
 //! This is the layer above the node and its workers. Messages with `CHECKS_EPOCH` are refused unless they carry this node's layout epoch. Each
 //! handler checks for itself whether the node serves the partition. Both checks are in `node::Control`.
 
+mod activity;
 mod block;
 mod bridge;
 mod cas;
@@ -114,6 +115,10 @@ macro_rules! handlers {
 }
 
 handlers! {
+    activity {
+        RecordActivity => record_activity,
+        ReadActivity => read_activity,
+    }
     table {
         WriteRows => write_rows,
         CheckSpace => check_space,

@@ -8,6 +8,7 @@ use super::state::drain_status::DrainStatus;
 use super::state::findings::Verification;
 use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;
+use crate::activity::Ledger;
 use crate::blocks::{DiskId, DiskRecords};
 use crate::commit::Job;
 use crate::completeness::Tracker;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
 
 // The names of workers that are woken or monitored by workers of other groups.
 pub(super) const BLOCK_RESYNC: &str = "block resync";
@@ -60,6 +62,8 @@ pub struct Background {
     pub(crate) drains: Mutex<BTreeMap<DiskId, DrainStatus>>,
     /// The gateways that have announced themselves.
     pub gateways: Directory,
+    pub(crate) activity: Mutex<Ledger>,
+    pub(crate) has_activity: Notify,
 }
 
 impl Host for Background {
@@ -105,7 +109,14 @@ impl Background {
             saved_disks: tokio::sync::Mutex::default(),
             drains: Mutex::default(),
             gateways: Directory::default(),
+            activity: Mutex::default(),
+            has_activity: Notify::new(),
         }
+    }
+
+    /// The number of rows that were written since the start.
+    pub(crate) fn row_writes(&self) -> u64 {
+        TableId::ALL.iter().map(|table| self.recovery.writes_to(Space::Table(*table))).sum()
     }
 
     /// Whether this node has refused writes that it has yet to fetch from other replicas.

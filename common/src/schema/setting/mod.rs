@@ -9,11 +9,13 @@
 
 mod accelerate;
 mod acl;
+pub mod aws_json;
 mod contract;
 mod cors;
 mod encryption;
 mod event_name;
 mod feed;
+pub mod key_trust;
 mod lifecycle;
 mod notification;
 pub mod number;

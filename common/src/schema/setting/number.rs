@@ -76,6 +76,8 @@ numbers! {
     ACME_ACCOUNT = 10_060,
     ACME_CERTIFICATE = 10_061,
     ACME_CHALLENGES = 10_062,
+    /// An identity that an access key trusts. Each trust has a row of its own, under an ID that follows from its key and identity.
+    KEY_TRUST = 10_070,
 }
 
 /// Records of purges of lost objects. The hash of the object's key selects the number, and only the document's stamp is used.

@@ -297,7 +297,11 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
             let (json, buckets) = client.get_as::<Vec<_>>(Endpoint::ListBuckets, &query).await?;
             Ok(explain_empty_list(client, Report::new(json, show_list(&buckets))).await)
         }
-        BucketCommand::Info { bucket } => Ok(report(find_bucket_access(client, bucket).await?)),
+        BucketCommand::Info { bucket } => {
+            let found = find_bucket_access(client, bucket).await?;
+            let id = found.1.id.to_string();
+            Ok(super::activity::append(client, report(found), ("bucketId", &id)).await)
+        }
         BucketCommand::Snapshot(options) => snapshot::run(client, options).await,
         BucketCommand::Deleted => restore::deleted::run(client).await,
         BucketCommand::Restore(options) => restore::run(client, options).await,

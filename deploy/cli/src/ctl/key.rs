@@ -4,6 +4,7 @@ use super::encryption::explain_empty_list;
 use super::find::{confirm, find_exact_key, find_key, key_label};
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights, warn};
 use super::table::Table;
+use super::{activity, trust};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::Subcommand;
@@ -11,7 +12,9 @@ use hayloft_common::config::size::{TimeUnit, parse_duration_in};
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::errln;
-use hayloft_proto::admin::{Endpoint, ImportKey, KeyInfo, KeyListItem, KeyPermissions, KeySettings};
+use hayloft_proto::admin::{
+    ActivityReport, Endpoint, ImportKey, KeyInfo, KeyListItem, KeyPermissions, KeySettings,
+};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -22,7 +25,7 @@ use std::time::Duration;
 pub enum KeyCommand {
     /// List all keys
     List,
-    /// Show a key and its effective access to buckets
+    /// Show a key, its effective access to buckets, its trusts, its use and its recent refusals
     Info {
         /// Id or name of the key
         key: String,
@@ -40,7 +43,13 @@ pub enum KeyCommand {
         /// Expire after this time, such as 12h or 30d; a bare number is days [default: never]
         #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
+        /// Do not print the secret, for a key that is used only through trusts
+        #[arg(long)]
+        hide_secret: bool,
     },
+    /// Let pods, CI jobs or users of single sign-on act as a key, without its secret
+    #[command(subcommand)]
+    Trust(trust::TrustCommand),
     /// Set or remove a key's expiry
     Expire {
         /// Id or name of the key
@@ -99,22 +108,28 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
     match command {
         KeyCommand::List => {
             let (json, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await?;
-            Ok(explain_empty_list(client, Report::new(json, show_list(&keys))).await)
+            let used = activity::read(client, &[]).await.ok().map(|(_, used)| used);
+            Ok(explain_empty_list(client, Report::new(json, show_list(&keys, used.as_ref()))).await)
         }
         KeyCommand::Info { key, show_secret } => {
             let extra_query =
                 [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
             let (json, key) = find_key(client, key, &extra_query).await?;
-            Ok(Report::new(
-                json,
-                show_with_access(&key) + &super::review::key_notice(client, &key.access_key_id).await,
-            ))
+            let id = &key.access_key_id;
+            let report =
+                Report::new(json, show_with_access(&key) + &super::review::key_notice(client, id).await);
+            Ok(activity::append(client, trust::append(client, report, id).await, ("accessKeyId", id)).await)
         }
-        KeyCommand::Create { name, allow_create_bucket, expires_in } => {
+        KeyCommand::Trust(command) => trust::run(client, command).await,
+        KeyCommand::Create { name, allow_create_bucket, expires_in, hide_secret } => {
             let allow = allow_create_bucket.then_some(KeyPermissions { create_bucket: true });
             let expiration = expires_in.map(expiry_after);
             let body = KeySettings { name: Some(name.clone()), allow, expiration, ..KeySettings::default() };
-            let (json, key) = client.post_as(Endpoint::CreateKey, &[], &body).await?;
+            let (mut json, mut key): (_, KeyInfo) = client.post_as(Endpoint::CreateKey, &[], &body).await?;
+            if *hide_secret {
+                key.secret_access_key = None;
+                json = serde_json::to_value(&key)?;
+            }
             warn_duplicate_name(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
@@ -210,11 +225,15 @@ async fn update(client: &Client, key: &str, settings: KeySettings) -> anyhow::Re
     Ok(Report::new(json, show_with_access(&key)))
 }
 
-fn show_list(keys: &[KeyListItem]) -> String {
-    let mut table = Table::new(&["ID", "Name", "Created", "Expires"]);
+fn show_list(keys: &[KeyListItem], used: Option<&ActivityReport>) -> String {
+    let entries: BTreeMap<_, _> =
+        used.iter().flat_map(|used| &used.entries).map(|entry| (&entry.id, entry)).collect();
+    let mut table = Table::new(&["ID", "Name", "Created", "Expires", "Last used"]);
     for key in keys {
         let expires = expiry(key.expiration.as_deref(), key.expired);
-        table.row([key.id.clone(), key.name.clone(), key.created.clone().unwrap_or_default(), expires]);
+        let last = used
+            .map_or("unknown".to_owned(), |used| activity::last_used(used, entries.get(&key.id).copied()));
+        table.row([key.id.clone(), key.name.clone(), key.created.clone().unwrap_or_default(), expires, last]);
     }
     table.or_if_empty("There are no keys: create one with `hayloft key create NAME`.\n")
 }
@@ -279,6 +298,6 @@ mod tests {
 
     #[test]
     fn an_empty_list_says_what_to_do() {
-        assert!(show_list(&[]).contains("hayloft key create"));
+        assert!(show_list(&[], None).contains("hayloft key create"));
     }
 }

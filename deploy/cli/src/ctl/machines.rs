@@ -239,7 +239,7 @@ async fn replace_with_gateway(
     members: Option<&MemberTokens>,
 ) -> anyhow::Result<Report> {
     let (info, name) = (member_token::roster_with_salt(client).await?, &request.name);
-    let salt = members.map(|_| member_token::salt(&info)).transpose()?;
+    members.map(|_| member_token::salt(&info)).transpose()?;
     let lost = info
         .machines
         .iter()
@@ -259,12 +259,18 @@ async fn replace_with_gateway(
         Some(_) => super::remove::revoke_lost(client, name, &key).await?,
         None => String::new(),
     };
-    let seed = |expires_ms| {
-        members
-            .map_or_else(|| Env::real().random_bytes(), |members| members.seed(name, salt, Some(expires_ms)))
+    let invited = async {
+        // The revocation has rotated the keys, and the salt with them.
+        let info = member_token::roster_with_salt(client).await?;
+        let salt = members.map(|_| member_token::salt(&info)).transpose()?;
+        let seed = |expires_ms| {
+            members.map_or_else(
+                || Env::real().random_bytes(),
+                |members| members.seed(name, salt, Some(expires_ms)),
+            )
+        };
+        invite_signed(client, &mut Signer::with_key(client, key).await?, request, seed).await
     };
-    let invited =
-        async { invite_signed(client, &mut Signer::with_key(client, key).await?, request, seed).await };
     let created = invited
         .await
         .inspect_err(|_| errln!("{revoked}The successor is not invited yet: repeat this command."))?;

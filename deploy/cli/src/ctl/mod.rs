@@ -3,6 +3,7 @@
 //! Each command returns a [`Report`]: the gateway's unmodified response, and a human-readable version.
 
 mod accept;
+mod activity;
 mod apply;
 mod bucket;
 mod bucket_key;
@@ -30,6 +31,7 @@ pub mod plan;
 mod pool;
 mod progress;
 mod protect;
+mod provision;
 mod recovery_points;
 mod remove;
 mod replica;
@@ -48,6 +50,7 @@ mod status_bandwidth;
 pub mod table;
 mod target;
 mod token;
+mod trust;
 
 pub(crate) use apply::round_down_to_three_digits;
 use hayloft_common::boxed;
@@ -323,6 +326,14 @@ pub enum Command {
             hayloft bucket allow photos --read --write --key backup"
     )]
     Key(key::KeyCommand),
+    /// Make the cluster match a provision file of keys, trusts, buckets, rights and rules. It deletes no key, bucket or object
+    #[command(
+        after_help = "Examples:\n  hayloft apply hayloft.toml --dry-run\n  hayloft apply hayloft.toml --revoke"
+    )]
+    Apply(provision::Apply),
+    /// Print the cluster's keys, trusts, buckets, rights and rules as a provision file, without secrets
+    #[command(after_help = "Example:\n  hayloft dump > hayloft.toml")]
+    Dump,
     /// Print a link that signs in to the console. It works once, for 15 minutes
     SignIn(sign_in::SignIn),
     /// Manage tokens for the admin API and the console
@@ -395,6 +406,8 @@ async fn dispatch(client: &Client, command: &Command) -> anyhow::Result<Report> 
         Command::RecoveryPoints { command } => recovery_points::run(client, command.as_ref()).await,
         Command::Verify(verify) => operate::verify(client, verify).await,
         Command::Key(command) => key::run(client, command).await,
+        Command::Apply(options) => provision::apply(client, options).await,
+        Command::Dump => provision::dump(client).await,
         Command::SignIn(options) => sign_in::run(client, options).await,
         Command::Token(command) => token::run(client, command).await,
         Command::Bucket(command) => bucket::run(client, command).await,

@@ -3,11 +3,12 @@
 use super::key::parse_lifetime;
 use super::report::Report;
 use crate::client::Client;
+use crate::provision::presets::protection_settings;
 use anyhow::Context as _;
 use hayloft_common::config::size::{TimeUnit, format_duration, parse_whole};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{BucketInfo, Endpoint};
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Parses `--protect`. The value must be a whole number of days, because lifecycle rules have no smaller unit.
 pub(super) fn parse_days(text: &str) -> Result<u32, String> {
@@ -15,53 +16,6 @@ pub(super) fn parse_days(text: &str) -> Result<u32, String> {
     days.ok()
         .and_then(|days| u32::try_from(days).ok())
         .ok_or_else(|| "it must be whole days, such as 30d or 4w".to_owned())
-}
-
-/// The settings under which any change by the bucket's keys can be undone for `days` days.
-fn protection_settings(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde_json::Error> {
-    let policy = json!({"Version": "2012-10-17", "Statement": [{
-        "Sid": "HayloftProtect",
-        "Effect": "Deny",
-        "Principal": "*",
-        "Action": "s3:DeleteObjectVersion",
-        "Resource": format!("arn:aws:s3:::{name}/*"),
-    }, {
-        // Deny tag and ACL changes: they modify a version in place and cannot be undone. An upload may still set tags and an ACL, because
-        // only uploads have `s3:ObjectCreationOperation`.
-        "Sid": "HayloftProtectMetadata",
-        "Effect": "Deny",
-        "Principal": "*",
-        "Action": [
-            "s3:PutObjectAcl",
-            "s3:PutObjectVersionAcl",
-            "s3:PutObjectTagging",
-            "s3:PutObjectVersionTagging",
-            "s3:DeleteObjectTagging",
-            "s3:DeleteObjectVersionTagging",
-        ],
-        "Resource": format!("arn:aws:s3:::{name}/*"),
-        "Condition": {"Null": {"s3:ObjectCreationOperation": "true"}},
-    }]});
-    let public_access_block = json!({
-        "BlockPublicAcls": true,
-        "IgnorePublicAcls": true,
-        "BlockPublicPolicy": true,
-        "RestrictPublicBuckets": true,
-    });
-    let rule = json!({
-        "ID": "protect",
-        "Status": "Enabled",
-        "Filter": {"Prefix": ""},
-        "Expiration": {"ExpiredObjectDeleteMarker": true},
-        "NoncurrentVersionExpiration": {"NoncurrentDays": days},
-        "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": days},
-    });
-    Ok([
-        ("versioning", json!({"Status": "Enabled"})),
-        ("policy", json!({"Bucket": name, "Policy": serde_json::to_string_pretty(&policy)?})),
-        ("publicAccessBlock", public_access_block),
-        ("lifecycle", json!({"Rule": [rule]})),
-    ])
 }
 
 /// Applies the protection settings to a new bucket and creates an access key for it. `shows_settings` prints the key as client configuration.
@@ -104,18 +58,4 @@ async fn apply_protection(client: &Client, name: &str, id: BucketId, days: u32) 
         client.put_setting(id, setting, value).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hayloft_common::schema::setting::Kind;
-
-    #[test]
-    fn protection_settings_pass_validation() {
-        for (name, value) in protection_settings("backups", 30).unwrap() {
-            let kind = Kind::named(name).expect(name);
-            assert!(kind.encode_json(value.to_string().as_bytes()).is_ok(), "{name}");
-        }
-    }
 }

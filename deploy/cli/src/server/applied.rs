@@ -20,6 +20,8 @@ pub(super) struct Applied {
     pub(super) rights: BTreeSet<[String; 3]>,
     /// Those that only earlier starts found.
     pub(super) former_rights: BTreeSet<[String; 3]>,
+    /// The digests of the trusts, rules and other declarations that the last start found, and that are not applied again.
+    pub(super) rules: BTreeSet<String>,
 }
 
 impl Applied {

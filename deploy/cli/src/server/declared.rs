@@ -2,11 +2,12 @@
 //! provision file.
 
 use super::options::{read_secret, secret, variable};
+use crate::provision::{Bucket, Declarations, File, Key};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use hayloft_common::config::{Secret, check_private};
 use hayloft_common::schema::KeyId;
-use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use toml::Spanned;
 
 /// A secret with fewer characters gets a warning.
 const SHORT_SECRET: usize = 8;
@@ -18,81 +19,35 @@ pub(super) const KEY_VARIABLES: [(&str, &str); 3] = [
 ];
 const BUCKET_VARIABLES: [&str; 2] = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"];
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Debug, Default)]
 pub(super) struct Declared {
-    #[serde(rename = "key")]
     pub(super) keys: Vec<Key>,
-    #[serde(rename = "bucket")]
     pub(super) buckets: Vec<Bucket>,
+    /// The whole file, if it has more than secrets, rights and the basic settings.
+    pub(super) rules: Option<Declarations>,
     /// The warning about a provision file that shows its secrets to other users.
-    #[serde(skip)]
     exposure: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Key {
-    pub(super) id: String,
-    /// Always present once the declarations are read.
-    secret: Option<Secret>,
-    secret_file: Option<PathBuf>,
-    #[serde(default)]
-    pub(super) create_buckets: bool,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Bucket {
-    pub(super) name: String,
-    pub(super) versioning: bool,
-    pub(super) anonymous: Anonymous,
-    /// The access key IDs that get each permission. `write` includes `read`, and `owner` includes both.
-    pub(super) read: Vec<String>,
-    pub(super) write: Vec<String>,
-    pub(super) owner: Vec<String>,
-}
-
-/// The access level of anonymous requests. The names are those of `mc anonymous set`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Anonymous {
-    #[default]
-    #[serde(alias = "private")]
-    None,
-    Download,
-    Upload,
-    Public,
-}
-
-impl Key {
-    /// Without surrounding spaces, like every other secret.
-    pub(super) fn secret(&self) -> &str {
-        self.secret_as_typed().trim()
-    }
-
-    /// Those in a variable are reported with the variable's name.
-    fn has_quotes_from_file(&self) -> bool {
-        ['"', '\''].iter().any(|quote| self.secret().starts_with(*quote) && self.secret().ends_with(*quote))
-            && KEY_VARIABLES
-                .iter()
-                .all(|(_, name)| variable(name).is_none_or(|value| value.trim() != self.secret()))
-    }
-
-    /// Release 0.4 stores this form.
-    pub(super) fn secret_as_typed(&self) -> &str {
-        self.secret.as_ref().map(Secret::expose).unwrap_or_default()
-    }
+/// Quotes in a variable are reported with the variable's name.
+fn has_quotes_from_file(key: &Key) -> bool {
+    ['"', '\''].iter().any(|quote| key.secret().starts_with(*quote) && key.secret().ends_with(*quote))
+        && KEY_VARIABLES
+            .iter()
+            .all(|(_, name)| variable(name).is_none_or(|value| value.trim() != key.secret()))
 }
 
 impl Declared {
     pub(super) fn warnings(&self) -> Vec<String> {
-        let weak = self.keys.iter().filter(|key| Secret::new(key.secret()).is_guessable(SHORT_SECRET));
+        let weak = self
+            .keys
+            .iter()
+            .filter(|key| key.secret.is_some() && Secret::new(key.secret()).is_guessable(SHORT_SECRET));
         let mut all: Vec<String> = weak
             .map(|key| format!("The secret of the key {} is a sample or weak password, and easy to guess. Declare a long, random one.", key.id))
             .collect();
         all.extend(self.exposure.clone());
-        for Key { id, .. } in self.keys.iter().filter(|key| key.has_quotes_from_file()) {
+        for Key { id, .. } in self.keys.iter().filter(|key| has_quotes_from_file(key)) {
             all.push(format!("The secret of the key {id} has quotes around it, which are part of it. If its clients do not send them, remove them."));
         }
         for names in [&KEY_VARIABLES.map(|(id, _)| id)[..], &BUCKET_VARIABLES] {
@@ -127,7 +82,7 @@ impl Declared {
                 "the secret of the key {:?} has several lines: its file must hold the secret alone",
                 key.id
             );
-            let has_secret = KeyId::is_valid_secret(key.secret());
+            let has_secret = key.secret.is_none() || KeyId::is_valid_secret(key.secret());
             ensure!(
                 KeyId::is_well_formed(&key.id) && has_secret,
                 "the declared key {:?} is not valid: {}",
@@ -146,32 +101,22 @@ impl Declared {
     }
 
     fn from_file(path: &Path) -> anyhow::Result<Self> {
-        let text = &hayloft_common::text::read_file(path)?;
-        // Build a custom message, because the TOML error would quote the offending line, which may contain a secret.
-        let mut declared: Self = toml::from_str(text).map_err(|error| {
-            let before = error.span().and_then(|span| text.get(..span.start));
-            let line = before.map_or(1, |before| before.matches('\n').count() + 1);
-            if error.message().starts_with("invalid type") {
-                anyhow!(
-                    "line {line}: the value has the wrong type: put text in quotes, and lists in brackets"
-                )
-            } else {
-                anyhow!("line {line}: {}", error.message())
-            }
-        })?;
-        for key in &mut declared.keys {
-            match (&key.secret, &key.secret_file) {
-                (Some(_), None) => {
-                    declared.exposure = check_private(path).err().map(|error| format!("{error}."));
-                }
-                (None, Some(file)) => {
-                    key.secret = Some(read_secret(&path.parent().unwrap_or(path).join(file))?);
-                }
-                _ => bail!("the key {:?} needs either `secret` or `secret_file`", key.id),
-            }
-        }
-        ensure!(declared.buckets.iter().all(|bucket| !bucket.name.is_empty()), "a bucket has no `name`");
-        Ok(declared)
+        let mut file =
+            File::parse(&hayloft_common::text::read_file(path)?, path.parent().unwrap_or(path), read_secret)?;
+        // The file may grant rights to the key of the variables.
+        let own_keys = file.keys.len();
+        file.keys.extend(key_from_environment()?.map(|key| Spanned::new(0..0, key)));
+        let rules = file.has_rules().then(|| Declarations::of(&file)).transpose()?;
+        file.keys.truncate(own_keys);
+        let exposure = check_private(path).err().filter(|_| file.has_secret).map(|error| format!("{error}."));
+        let keys = file.keys.into_iter().map(Spanned::into_inner).collect();
+        let buckets = file
+            .buckets
+            .into_iter()
+            .map(Spanned::into_inner)
+            .filter(|bucket| !bucket.name().is_empty())
+            .collect();
+        Ok(Self { keys, buckets, rules, exposure })
     }
 }
 
@@ -179,9 +124,8 @@ fn key_from_environment() -> anyhow::Result<Option<Key>> {
     for (id_name, secret_name) in KEY_VARIABLES {
         match (secret(id_name)?, secret(secret_name)?) {
             (None, None) => {}
-            (Some(id), secret @ Some(_)) => {
-                let id = id.expose().trim().to_owned();
-                return Ok(Some(Key { id, secret, secret_file: None, create_buckets: true }));
+            (Some(id), Some(secret)) => {
+                return Ok(Some(Key::of_variables(id.expose().trim().to_owned(), secret)));
             }
             _ => bail!("only one of {id_name} and {secret_name} is set: set both"),
         }
@@ -198,7 +142,7 @@ fn parse_buckets(list: &str, owner: &[String]) -> anyhow::Result<Vec<Bucket>> {
         let anonymous = toml::Value::from(access).try_into().map_err(|_| {
             anyhow!("the bucket {name:?} has the access {access:?}: use none, download, upload or public")
         })?;
-        Ok(Bucket { name: name.to_owned(), anonymous, owner: owner.to_vec(), ..Bucket::default() })
+        Ok(Bucket::of_variables(name, anonymous, owner))
     };
     entries.map(parse).collect()
 }
@@ -206,25 +150,16 @@ fn parse_buckets(list: &str, owner: &[String]) -> anyhow::Result<Vec<Bucket>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::provision::presets::Anonymous;
 
     #[test]
     fn a_list_of_buckets_is_read_as_minio_images_read_it() {
         let buckets = parse_buckets(" photos, site:download;tmp:public ", &[]).unwrap();
-        let found: Vec<_> = buckets.iter().map(|bucket| (bucket.name.as_str(), bucket.anonymous)).collect();
+        let found: Vec<_> = buckets.iter().map(|bucket| (bucket.name(), bucket.anonymous())).collect();
         assert_eq!(
             found,
             [("photos", Anonymous::None), ("site", Anonymous::Download), ("tmp", Anonymous::Public)]
         );
         assert!(parse_buckets("site:open", &[]).is_err());
-    }
-
-    #[test]
-    fn an_error_names_the_line_and_never_quotes_a_secret() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for line in ["secret = Winter2026", "secret = 2026123456", "secrett = \"Winter2026\""] {
-            std::fs::write(file.path(), format!("\u{feff}[[key]]\r\nid = \"app\"\r\n{line}\r\n")).unwrap();
-            let error = Declared::from_file(file.path()).unwrap_err().to_string();
-            assert!(error.starts_with("line 3: ") && !error.contains("2026"), "{error}");
-        }
     }
 }

@@ -10,6 +10,7 @@ pub mod key_file;
 mod members;
 mod options;
 mod provision;
+mod rules;
 mod volume;
 mod warnings;
 
@@ -337,7 +338,7 @@ impl Server<'_> {
             if let Some(members) = &self.members {
                 retry(async || members.assemble(&client, &self.settings).await).await?;
             }
-            self.provision(&client, installed.is_only_gateway && !is_first_start).await?;
+            self.provision(&client, installed, is_first_start).await?;
         } else if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
             let text = "The declared keys and buckets are not created, because this machine has no gateway.";
             self.warnings.set("declarations", vec![text.to_owned()]);
@@ -347,12 +348,27 @@ impl Server<'_> {
         Ok(())
     }
 
-    async fn provision(&self, client: &Client, trusts_unrecorded: bool) -> anyhow::Result<()> {
-        let earlier = &Applied::load(&self.settings.dir)?;
+    async fn provision(
+        &self,
+        client: &Client,
+        installed: &Installed,
+        is_first_start: bool,
+    ) -> anyhow::Result<()> {
+        let (earlier, trusts_unrecorded) =
+            (&Applied::load(&self.settings.dir)?, installed.is_only_gateway && !is_first_start);
+        let (rules, mut warnings) = match &self.declared.rules {
+            Some(declared) => {
+                let earlier = (!is_first_start).then_some(&earlier.rules);
+                let rules =
+                    rules::Rules { client, declared, earlier, missing: std::cell::RefCell::default() };
+                retry(async || rules.apply().await).await?
+            }
+            None => Default::default(),
+        };
         let provisioner =
             Provisioner { client, earlier, trusts_unrecorded, warnings: std::cell::RefCell::default() };
-        let applied = retry(async || provisioner.apply(&self.declared).await).await?;
-        let mut warnings = Vec::from_iter(provisioner.warnings.into_inner());
+        let applied = Applied { rules, ..retry(async || provisioner.apply(&self.declared).await).await? };
+        warnings.extend(provisioner.warnings.into_inner());
         // A server on a full disk must start, so that data can be deleted.
         if applied != *earlier
             && let Err(error) = applied.save(&self.settings.dir)

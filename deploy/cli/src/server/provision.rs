@@ -1,8 +1,10 @@
 //! Applies the declared keys and buckets at every start. It deletes and revokes nothing, and replaces only secrets.
 
 use super::applied::Applied;
-use super::declared::{Anonymous, Bucket, Declared, Key};
+use super::declared::Declared;
 use crate::client::{Client, ClientError, none_if_not_found};
+use crate::provision::presets::anonymous_policy;
+use crate::provision::{Bucket, Key};
 use anyhow::Context as _;
 use hayloft_common::errln;
 use hayloft_common::text::shell_word;
@@ -31,7 +33,7 @@ impl Provisioner<'_> {
         }
         for bucket in &declared.buckets {
             let result = self.apply_bucket(bucket, &mut applied).await;
-            result.with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name))?;
+            result.with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name()))?;
         }
         applied.former_rights = &(&self.earlier.rights | &self.earlier.former_rights) - &applied.rights;
         Ok(applied)
@@ -49,7 +51,7 @@ impl Provisioner<'_> {
             name: Some(id.clone()),
         };
         let mut found = find_key(client, id).await?;
-        if found.is_none() {
+        if found.is_none() && key.secret.is_some() {
             match client.post(Endpoint::ImportKey, &[], &import).await {
                 Ok(_) => errln!("Created the key {id}."),
                 // Another gateway imported the key first, or the ID belongs to a deleted key.
@@ -65,6 +67,7 @@ impl Provisioner<'_> {
         let digest = Applied::digest(id, key.secret_as_typed());
         let is_new = self.earlier.keys.get(id).map_or(self.trusts_unrecorded, |earlier| *earlier != digest);
         match info.secret_access_key.unwrap_or_default() {
+            _ if key.secret.is_none() => {}
             // Writing a new secret again completes an interrupted replacement, which only a minority of the nodes may have.
             stored if stored == key.secret() && !(is_new && self.earlier.keys.contains_key(id)) => {}
             stored if stored != key.secret() && stored == key.secret_as_typed() => {
@@ -105,15 +108,15 @@ impl Provisioner<'_> {
 
     async fn apply_bucket(&self, bucket: &Bucket, applied: &mut Applied) -> anyhow::Result<()> {
         let client = self.client;
-        let info = find_or_create(client, &bucket.name).await?;
+        let info = find_or_create(client, bucket.name()).await?;
         for (ids, level, write, owner) in [
             (&bucket.read, "read", false, false),
             (&bucket.write, "write", true, false),
             (&bucket.owner, "owner", true, true),
         ] {
-            for id in ids {
+            for id in ids.iter().map(toml::Spanned::get_ref) {
                 let Some(key) = find_key(client, id).await? else {
-                    self.warn(format!("The key {id:?} gets no access to {}, because it does not exist. Correct the declaration.", bucket.name));
+                    self.warn(format!("The key {id:?} gets no access to {}, because it does not exist. Correct the declaration.", bucket.name()));
                     continue;
                 };
                 let grant = key.buckets.iter().find(|known| known.id == info.id);
@@ -121,7 +124,7 @@ impl Provisioner<'_> {
                 let right = [id.clone(), level.to_owned(), info.id.to_string()];
                 if !granted.read || write && !granted.write || owner && !granted.owner {
                     client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
-                    self.report_grant(&right, &format!("{level} access to {}", bucket.name));
+                    self.report_grant(&right, &format!("{level} access to {}", bucket.name()));
                 }
                 for (level, _) in [("read", true), ("write", write), ("owner", owner)]
                     .into_iter()
@@ -131,12 +134,13 @@ impl Provisioner<'_> {
                 }
             }
         }
-        let name = &bucket.name;
-        let declared_policy = policy(name, bucket.anonymous);
+        let name = bucket.name();
+        let declared_policy = anonymous_policy(name, bucket.anonymous());
         let stored = info.settings.get("policy").and_then(|setting| setting["Policy"].as_str());
         let stored =
             stored.and_then(|text| serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')).ok());
         if let Some(actions) = stored.as_ref().map(anonymous_actions)
+            && !bucket.has_own_policy()
             && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
         {
             let allowed =
@@ -146,13 +150,13 @@ impl Provisioner<'_> {
              To apply the declaration, delete the policy (`hayloft bucket unset {name} policy`) and restart."
         ));
         }
-        if bucket.versioning
+        if bucket.has_versioning()
             && info.settings.get("versioning").is_some_and(|setting| setting["Status"] != "Enabled")
         {
             self.warn(format!("The bucket {name} keeps its suspended versioning, although it is declared with versioning. Enable it, or change the declaration."));
         }
         let declared_settings = [
-            ("versioning", bucket.versioning.then(|| json!({"Status": "Enabled"}))),
+            ("versioning", bucket.has_versioning().then(|| json!({"Status": "Enabled"}))),
             ("policy", declared_policy),
         ];
         let missing = declared_settings.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
@@ -241,25 +245,4 @@ fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
         .flat_map(|statement| as_list(&statement["Action"]))
         .filter_map(Value::as_str)
         .collect()
-}
-
-fn policy(bucket: &str, anonymous: Anonymous) -> Option<Value> {
-    const DOWNLOAD: &[&str] = &["s3:GetObject", "s3:ListBucket"];
-    const UPLOAD: &[&str] = &[
-        "s3:PutObject",
-        "s3:DeleteObject",
-        "s3:AbortMultipartUpload",
-        "s3:ListMultipartUploadParts",
-        "s3:ListBucketMultipartUploads",
-    ];
-    let actions = match anonymous {
-        Anonymous::None => return None,
-        Anonymous::Download => [DOWNLOAD, &["s3:GetBucketLocation"]].concat(),
-        Anonymous::Upload => [UPLOAD, &["s3:GetBucketLocation"]].concat(),
-        Anonymous::Public => [DOWNLOAD, UPLOAD, &["s3:GetBucketLocation"]].concat(),
-    };
-    let resources = [format!("arn:aws:s3:::{bucket}"), format!("arn:aws:s3:::{bucket}/*")];
-    Some(
-        json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": resources}]}),
-    )
 }

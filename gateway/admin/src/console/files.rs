@@ -15,11 +15,11 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css" "styles/access.css"
     "styles/buckets.css" "styles/cluster.css" "styles/manual.css" "styles/objects.css" "styles/overview.css"
     "styles/plan.css"
-    "access.js" "api.js" "app.js" "bandwidth.js" "breadcrumbs.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
+    "access.js" "activity.js" "api.js" "app.js" "bandwidth.js" "breadcrumbs.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
     "bucket-frame.js" "bucket-model.js"
     "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
     "cluster.js" "deleted.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
-    "health.js" "icons.js" "installation.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
+    "health.js" "icons.js" "installation.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key-trusts.js" "key.js" "keys.js"
     "layout.js" "links.js" "machine-add.js" "machines.js" "manual/markdown.js" "manual/page.js"
     "migration.js" "nodes.js" "object-actions.js"
     "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/space.js"
@@ -32,11 +32,11 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
 /// The pages of the manual, which the console renders.
 pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "../../../../deploy/docs/":
-    "README.md" "access-control.md" "admin-api.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
+    "README.md" "access-control.md" "admin-api.md" "applications.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
     "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "disks.md" "emergencies.md" "encryption.md" "erasure-coding.md"
     "extract.md" "gateways.md" "hardware.md" "hosting.md" "households.md" "installation.md"
     "k2v.md" "kubernetes.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
-    "notifications.md" "offline-reads.md" "planning.md" "providers.md" "proxies.md" "recipes.md" "recovery-points.md"
+    "notifications.md" "offline-reads.md" "planning.md" "providers.md" "provisioning.md" "proxies.md" "recipes.md" "recovery-points.md"
     "replication.md" "restore.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
     "security.md" "several-disks.md" "space.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"

@@ -4,6 +4,7 @@
 //! Addresses and groups are matched separately, so that a group name cannot impersonate an address, or the reverse.
 
 use hayloft_common::config::ConsoleConfig;
+use hayloft_common::schema::setting::key_trust::has_group;
 use serde_json::Value;
 
 const GROUP_PREFIX: &str = "group:";
@@ -75,14 +76,6 @@ impl IdentityRules {
     }
 
     fn has_operator_group(&self, claims: &Value) -> bool {
-        let groups = &claims["groups"];
-        let groups = groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice);
-        groups.iter().filter_map(Value::as_str).any(|group| {
-            // Keycloak sends paths: `/admins` is the top-level group `admins`.
-            let names = [group, group.strip_prefix('/').unwrap_or(group)];
-            self.operator_groups
-                .iter()
-                .any(|operator| names.iter().any(|name| operator.eq_ignore_ascii_case(name)))
-        })
+        self.operator_groups.iter().any(|group| has_group(claims, group))
     }
 }

@@ -12,7 +12,6 @@ mod endpoints;
 mod files;
 mod forward;
 mod identity;
-mod jwt;
 mod link;
 mod oidc;
 mod pages;

@@ -4,37 +4,26 @@
 //! loopback. The discovery document and the signing keys are fetched for every sign-in, so a rotated key works at once and a withdrawn
 //! key stops working at once.
 
-use super::jwt::Jwt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hayloft_common::config::Secret;
 use hayloft_gateway_api::auth::sigv4::equal;
+use hayloft_gateway_api::identity::fetch::{
+    self, FetchError, describe, is_loopback, protocol_error, secure_url,
+};
+use hayloft_gateway_api::identity::jwt::Jwt;
 use hayloft_gateway_http::body::ResponseBody;
-use hayloft_gateway_http::client::{Client, ClientError, Remote, read_all};
+use hayloft_gateway_http::client::Client;
 use hayloft_gateway_http::percent::encode;
-use http::request::Builder;
-use http::{Method, Request, StatusCode, Uri, header};
+use http::{Method, Request, header};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::error::Error;
-use std::net::IpAddr;
-
-const MAX_RESPONSE: usize = 1 << 20;
 
 /// Why the provider did not identify the user.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OidcError {
-    #[error("`{0}` is not an HTTP or HTTPS URL")]
-    InvalidUrl(String),
-    #[error("`{0}` uses plain HTTP, which is allowed only on loopback; use the provider's https:// address")]
-    PlainHttp(String),
     #[error(transparent)]
-    Unreachable(#[from] ClientError),
-    #[error("{url} answered {status}: {body}")]
-    Status { url: String, status: StatusCode, body: String },
-    #[error("the exchange with {url} failed: {reason}")]
-    Protocol { url: String, reason: String },
+    Fetch(#[from] FetchError),
     #[error("the provider's issuer is `{found}`, not `{configured}`; correct console.oidc_issuer")]
     WrongIssuer { configured: String, found: String },
     #[error("the provider publishes no signing keys (jwks_uri), so its tokens cannot be verified")]
@@ -43,33 +32,6 @@ pub(super) enum OidcError {
     InvalidToken(String),
     #[error("the UserInfo response is invalid: {0}")]
     InvalidUserInfo(String),
-}
-
-/// Formats an error with its chain of causes.
-fn describe(error: impl Error) -> String {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-}
-
-fn is_loopback(url: &Uri) -> bool {
-    let host = url.host().unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost")
-        || address.is_ok_and(|address| address.to_canonical().is_loopback())
-}
-
-/// Parses a provider URL, and rejects it if traffic to it could be intercepted.
-pub(super) fn secure_url(text: &str) -> Result<Uri, OidcError> {
-    // The name of a realm may have spaces and accents.
-    let escape = |c: char| if c.is_ascii_graphic() { c.to_string() } else { encode(&c.to_string(), true) };
-    let escaped: String = text.trim().chars().map(escape).collect();
-    let url: Uri = escaped.parse().map_err(|_| OidcError::InvalidUrl(text.to_owned()))?;
-    match url.scheme_str() {
-        Some("https") => Ok(url),
-        Some("http") if is_loopback(&url) => Ok(url),
-        Some("http") => Err(OidcError::PlainHttp(text.to_owned())),
-        _ => Err(OidcError::InvalidUrl(text.to_owned())),
-    }
 }
 
 fn form_encoded(fields: &[(&str, &str)]) -> String {
@@ -134,32 +96,9 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    async fn send(&self, url: &str, request: Builder, body: ResponseBody) -> Result<Vec<u8>, OidcError> {
-        let parsed = secure_url(url)?;
-        let origin = parsed.scheme().zip(parsed.authority());
-        let remote = origin.and_then(|(scheme, authority)| Remote::parse(&format!("{scheme}://{authority}")));
-        let remote = remote.ok_or_else(|| OidcError::InvalidUrl(url.to_owned()))?;
-        // Path and query stay as they are: Authentik's endpoints need their trailing slash.
-        let request = request.uri(parsed.path_and_query().map(ToString::to_string).unwrap_or_default());
-        let request = request.header(header::ACCEPT, "application/json").body(body);
-        let response = self.http.send(&remote, request.map_err(|e| protocol_error(url, e))?).await?;
-        let status = response.status();
-        let body = read_all(response.into_body(), MAX_RESPONSE).await.map_err(|e| protocol_error(url, e))?;
-        if !status.is_success() {
-            let body = String::from_utf8_lossy(&body).chars().take(200).collect();
-            return Err(OidcError::Status { url: url.to_owned(), status, body });
-        }
-        Ok(body)
-    }
-
-    async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, OidcError> {
-        let body = self.send(url, Request::builder(), ResponseBody::Empty).await?;
-        serde_json::from_slice(&body).map_err(|e| protocol_error(url, e))
-    }
-
     pub(super) async fn discover(&self) -> Result<Metadata, OidcError> {
         let metadata: Metadata =
-            self.get(&format!("{}/.well-known/openid-configuration", self.issuer)).await?;
+            fetch::get(&self.http, &format!("{}/.well-known/openid-configuration", self.issuer)).await?;
         if metadata.issuer.trim_end_matches('/') != self.issuer {
             return Err(OidcError::WrongIssuer { configured: self.issuer.clone(), found: metadata.issuer });
         }
@@ -185,17 +124,17 @@ impl Provider {
             return Ok(vec![claims]);
         };
         let request = Request::builder().header(header::AUTHORIZATION, format!("Bearer {access_token}"));
-        match self.send(url, request, ResponseBody::Empty).await {
+        match fetch::send(&self.http, url, request, ResponseBody::Empty).await {
             Ok(body) => {
                 let user_info = self.user_info(&metadata, keys, &body, &claims["sub"])?;
                 Ok(vec![claims, user_info])
             }
             // Some providers refuse UserInfo to ordinary clients, and put everything in the token instead.
-            Err(error @ OidcError::Status { .. }) if claims["email"].is_string() => {
+            Err(error @ FetchError::Status { .. }) if claims["email"].is_string() => {
                 tracing::warn!(%error, "UserInfo failed; only the claims of the ID token are used");
                 Ok(vec![claims])
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -220,8 +159,8 @@ impl Provider {
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .header(header::CONTENT_LENGTH, body.len());
         let url = &metadata.token_endpoint;
-        let response = self.send(url, request, ResponseBody::from(body)).await?;
-        serde_json::from_slice(&response).map_err(|e| protocol_error(url, e))
+        let response = fetch::send(&self.http, url, request, ResponseBody::from(body)).await?;
+        Ok(serde_json::from_slice(&response).map_err(|e| protocol_error(url, e))?)
     }
 
     /// Fetches the provider's signing keys. Returns `None` only for a loopback provider that publishes none. Its tokens need no signature
@@ -238,7 +177,7 @@ impl Provider {
             );
             return Ok(None);
         };
-        Ok(Some(self.get::<KeySet>(url).await?.keys.unwrap_or_default()))
+        Ok(Some(fetch::get::<KeySet>(&self.http, url).await?.keys.unwrap_or_default()))
     }
 
     fn is_client(&self, value: &Value) -> bool {
@@ -304,33 +243,6 @@ impl Provider {
     }
 }
 
-fn protocol_error(url: &str, error: impl Error) -> OidcError {
-    OidcError::Protocol { url: url.to_owned(), reason: describe(error) }
-}
-
 fn audiences(claims: &Value) -> &[Value] {
     claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn plain_http_is_allowed_only_on_loopback() {
-        for url in ["https://login.example", "http://127.0.0.1:9/a/", "http://localhost", "http://[::1]:9"] {
-            assert!(secure_url(url).is_ok(), "{url}");
-        }
-        for url in ["http://login.example", "http://127.0.0.1.example", "http://localhost@login.example"] {
-            assert!(matches!(secure_url(url), Err(OidcError::PlainHttp(_))), "{url}");
-        }
-    }
-
-    #[test]
-    fn spaces_and_accents_in_a_url_are_escaped_once() {
-        assert_eq!(
-            secure_url("HTTPS://login.example/realms/chez léa/a%20b").unwrap().path(),
-            "/realms/chez%20l%C3%A9a/a%20b"
-        );
-    }
 }

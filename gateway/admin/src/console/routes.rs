@@ -39,7 +39,7 @@ impl Console {
             (&Method::POST, "/session") => return self.sign_in(request, info).await,
             (&Method::DELETE, "/session") => return self.sign_out(request.headers()).await,
             (&Method::GET, "/sign-in") => {
-                return self.sign_on()?.begin(&request.into_parts().0, info.tls).await;
+                return self.begin_sign_on(&request.into_parts().0, info).await;
             }
             (&Method::GET, "/signed-in") => return self.finish_sign_on(&request.into_parts().0, info).await,
             _ => {}
@@ -57,8 +57,8 @@ impl Console {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
             let operator = match user {
                 User::Operator(operator) => operator,
-                User::Key(key) if is_own_key_or_bucket(&key, name, &query) => AdminCaller::Master,
-                User::Key(_) => {
+                User::Key(key, _) if is_own_key_or_bucket(&key, name, &query) => AdminCaller::Master,
+                User::Key(..) => {
                     return Err(HttpError::new(
                         StatusCode::FORBIDDEN,
                         "this needs an admin token: an access key can only see itself and the buckets it owns",
@@ -119,7 +119,7 @@ impl Console {
             User::Operator(operator @ AdminCaller::Token(row)) => {
                 (operator.name(), None, json!(row.scope.value))
             }
-            User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
+            User::Key(key, _) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
         session["scope"] = scope;
         session["name"] = name.into();

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::config::{GatewayConfig, RpcSecret};
 use hayloft_common::env::Env;
+use hayloft_gateway_api::auth::session::Origin;
 use hayloft_gateway_api::auth::sigv4::{equal, hmac};
 use hayloft_proto::roster::trust::Trust;
 use http::{HeaderMap, HeaderValue, header};
@@ -28,6 +29,8 @@ pub(super) enum Subject {
     Key(String),
     /// An operator who used single sign-on, by e-mail address.
     Person(String),
+    /// A user of single sign-on, and the id of the access key that trusts that user.
+    Trusted(String, Origin),
 }
 
 impl Subject {
@@ -38,6 +41,7 @@ impl Subject {
             Self::Token(id) => format!("token {id}"),
             Self::Key(id) => format!("key {id}"),
             Self::Person(name) => format!("person {name}"),
+            Self::Trusted(_, origin) => format!("trusted {} {}", origin.trust, origin.subject),
         }
     }
 }

@@ -6,6 +6,7 @@ use super::{Console, read};
 use hayloft_common::schema::{Encryption, KeyRow};
 use hayloft_gateway_api::auth::Caller;
 use hayloft_gateway_api::auth::presigned::Link;
+use hayloft_gateway_api::auth::session::Session;
 use hayloft_gateway_api::authorize::{self, Requester};
 use hayloft_gateway_api::s3::actions::{self, Call};
 use hayloft_gateway_api::s3::operation::GET_OBJECT;
@@ -54,7 +55,7 @@ impl Console {
             return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
         let key = match user {
-            User::Key(key) => key.clone(),
+            User::Key(key, _) => key.clone(),
             User::Operator(_) => {
                 let id = self.gateway.control.resolve(&bucket).await?.id();
                 let keys = self.gateway.control.list_keys().await?;
@@ -71,12 +72,22 @@ impl Console {
             }
         };
         let endpoint = self.endpoints.s3_url(&parts, info.tls);
+        let now_secs = self.now_secs();
+        // The link of a trusted user must end with the trust, like that user's other access.
+        let session =
+            Session { key: key.id.0.clone(), until_secs: now_secs + seconds, policy: String::new() };
+        let issued = match user {
+            User::Key(_, Some(origin)) => Some(session.credentials_from(origin, &key.secret)),
+            _ => None,
+        };
+        let token = issued.iter().map(|issued| ("X-Amz-Security-Token", issued.token.as_str()));
         let query: Vec<(&str, &str)> =
-            version.iter().map(|version| ("versionId", version.as_str())).collect();
+            version.iter().map(|version| ("versionId", version.as_str())).chain(token).collect();
         let region = &self.endpoints.region;
         let link = Link { at: &endpoint, region, bucket: &bucket, object: &object, query: &query, seconds };
-        let now_secs = self.now_secs();
-        let url = link.sign((&key.id.0, &key.secret), now_secs);
+        let (id, secret) =
+            issued.as_ref().map_or((&key.id.0, &key.secret), |issued| (&issued.id, &issued.secret));
+        let url = link.sign((id, secret), now_secs);
         let until = date::iso((now_secs + seconds) * 1000);
         Ok(json_response(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
     }

@@ -9,16 +9,20 @@ use crate::AdminCaller;
 use crate::tokens::ANY_TOKEN;
 use hayloft_common::guesses::{Admission, TooManyGuesses};
 use hayloft_common::schema::{KeyId, KeyRow};
+use hayloft_gateway_api::auth::session::Origin;
 use hayloft_gateway_api::auth::sigv4::{equal, sha256_hex};
-use hayloft_gateway_data::DomainError;
+use hayloft_gateway_data::{DomainError, Freshness};
 use hayloft_gateway_http::access_log;
 use hayloft_gateway_http::body::RequestBody;
 use hayloft_gateway_http::server::RequestInfo;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
+
+const TRUSTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", untagged)]
@@ -122,32 +126,69 @@ impl Console {
         })
     }
 
+    pub(super) async fn begin_sign_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
+        let sign_on = self.sign_on()?;
+        // Operators must be able to sign in without a quorum.
+        let trusts =
+            tokio::time::timeout(TRUSTS_TIMEOUT, self.gateway.control.trusts(Freshness::Reported)).await;
+        let mut trusts = trusts.into_iter().flatten().flatten();
+        sign_on
+            .begin(
+                request,
+                info.tls,
+                trusts.any(|trust| trust.rule.group.is_some() && sign_on.is_for(&trust.rule)),
+            )
+            .await
+    }
+
+    /// The oldest key that is named after the address, so that creating a key of the same name does not take over the user's sessions.
+    async fn key_named(&self, email: &str) -> Result<Option<(Subject, String)>, HttpError> {
+        let keys = self.gateway.control.list_keys().await?.into_iter();
+        let named = keys.filter(|key| {
+            key.name.value.eq_ignore_ascii_case(email) && !self.gateway.control.is_expired(key)
+        });
+        Ok(named.min_by_key(|key| key.created_ms).map(|key| (Subject::Key(key.id.0), key.secret)))
+    }
+
+    /// The oldest key that trusts the user.
+    async fn trusting_key(
+        &self,
+        sign_on: &SignOn,
+        claims: &[Value],
+    ) -> Result<Option<(Subject, String)>, HttpError> {
+        let name = claims.iter().find_map(|claims| claims["sub"].as_str()).unwrap_or_default();
+        for trust in self.gateway.control.trusts(Freshness::Latest).await? {
+            if sign_on.is_for(&trust.rule) && claims.iter().any(|claims| trust.rule.admits(claims)) {
+                let subject = Subject::Trusted(trust.key.clone(), Origin::new(&trust, name));
+                if let Some((_, credential)) = self.resolve(&subject).await? {
+                    return Ok(Some((subject, credential)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) async fn finish_sign_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
         let sign_on = self.sign_on()?;
-        let (subject, credential) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
-            Identity::Operator(name) => (Subject::Person(name), sign_on.session_credential()),
-            Identity::User(email) => {
-                let keys = self.gateway.control.list_keys().await?;
-                let is_user_key = |key: &&KeyRow| {
-                    key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
-                };
-                // Pick the oldest key, so that creating a key of the same name does not take over the user's sessions.
-                let key =
-                    keys.iter().filter(is_user_key).min_by_key(|key| key.created_ms).ok_or_else(|| {
-                        let text = format!(
-                            "{email} is not an operator (console.oidc_operators), and no access key has that name"
-                        );
-                        HttpError::new(StatusCode::FORBIDDEN, text)
-                    })?;
-                (Subject::Key(key.id.0.clone()), key.secret.clone())
-            }
-            Identity::Unverified => {
-                let text = "sign-in refused: the provider sent no verified e-mail address and no operator group. \
-                    Verify the address there; if the provider never sends `email_verified`, \
-                    see console.oidc_assume_email_verified";
-                return Err(HttpError::new(StatusCode::FORBIDDEN, text));
-            }
+        let (identity, claims) = sign_on.finish(request, info.tls, self.now_secs()).await?;
+        let by_name = match &identity {
+            Identity::Operator(name) => Some((Subject::Person(name.clone()), sign_on.session_credential())),
+            Identity::User(email) => self.key_named(email).await?,
+            Identity::Unverified => None,
         };
+        let found = if by_name.is_some() { by_name } else { self.trusting_key(sign_on, &claims).await? };
+        let (subject, credential) = found.ok_or_else(|| {
+            let text = match identity {
+                Identity::User(email) => format!(
+                    "{email} is not an operator (console.oidc_operators), and no access key has that name or trusts this user"
+                ),
+                _ => "sign-in refused: the provider sent no verified e-mail address and no operator group, and no access key trusts \
+                      this user. Verify the address there; if the provider never sends `email_verified`, see \
+                      console.oidc_assume_email_verified"
+                    .to_owned(),
+            };
+            HttpError::new(StatusCode::FORBIDDEN, text)
+        })?;
         Ok(sign_on::redirect_to_console(self.new_session(subject, &credential, info)))
     }
 }

@@ -3,15 +3,17 @@
 //! The values of a sign-in in progress are kept in a cookie, so any gateway can finish it.
 
 use super::identity::{Identity, IdentityRules};
-use super::oidc::{Grant, OidcError, Provider, secure_url};
+use super::oidc::{Grant, OidcError, Provider};
 use super::response::{HttpError, HttpResponse, HttpResult};
 use super::session::cookie_value;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::config::ConsoleConfig;
 use hayloft_common::env::Env;
+use hayloft_common::schema::setting::key_trust::TrustRule;
 use hayloft_common::sha256::Sha256;
 use hayloft_gateway_api::auth::sigv4::equal;
+use hayloft_gateway_api::identity::fetch::secure_url;
 use hayloft_gateway_api::pipeline::host_of;
 use hayloft_gateway_http::body::ResponseBody;
 use hayloft_gateway_http::client::Client;
@@ -19,6 +21,7 @@ use hayloft_gateway_http::query::Query;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// The name of the cookie that holds a [`Pending`] sign-in.
 const COOKIE: &str = "hayloft-sign-in";
@@ -89,13 +92,22 @@ impl SignOn {
         format!("{base}/signed-in")
     }
 
-    /// Redirects the browser to the provider.
-    pub(super) async fn begin(&self, request: &Parts, tls: bool) -> HttpResult {
+    /// Whether a trust is about the users of this sign-on.
+    pub(super) fn is_for(&self, rule: &TrustRule) -> bool {
+        rule.has_issuer(&self.provider.issuer) && rule.audience == self.provider.client_id
+    }
+
+    /// Redirects the browser to the provider. `trusts_groups` says whether some key trusts one of its groups.
+    pub(super) async fn begin(&self, request: &Parts, tls: bool, trusts_groups: bool) -> HttpResult {
         let metadata = self.provider.discover().await?;
         let random = || BASE64.encode(self.env.random_bytes::<32>());
         let pending = Pending { state: random(), nonce: random(), verifier: random() };
         // Request the `groups` scope only if the provider offers it. Dex and Authelia need it, but Keycloak rejects unknown scopes.
-        let groups = if self.rules.uses_groups() && metadata.offers_scope("groups") { " groups" } else { "" };
+        let groups = if (trusts_groups || self.rules.uses_groups()) && metadata.offers_scope("groups") {
+            " groups"
+        } else {
+            ""
+        };
         let location = metadata.authorization_url(&[
             ("response_type", "code"),
             ("scope", &format!("openid email profile{groups}")),
@@ -118,13 +130,13 @@ impl SignOn {
             .map_err(failed)
     }
 
-    /// Handles the provider's callback: checks `state`, redeems the authorization code, and identifies the user.
+    /// Handles the provider's callback: checks `state`, redeems the authorization code, and identifies the user, whose verified claims it also returns.
     pub(super) async fn finish(
         &self,
         request: &Parts,
         tls: bool,
         now_secs: u64,
-    ) -> Result<Identity, HttpError> {
+    ) -> Result<(Identity, Vec<Value>), HttpError> {
         let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
         let pending = cookie_value(&request.headers, COOKIE).and_then(|text| BASE64.decode(text).ok());
         let pending: Option<Pending> = pending.and_then(|json| serde_json::from_slice(&json).ok());
@@ -139,7 +151,8 @@ impl SignOn {
         };
         let redirect_uri = &self.redirect_uri(request, tls);
         let grant = Grant { code, redirect_uri, pkce_verifier: &pending.verifier, nonce: &pending.nonce };
-        Ok(self.rules.identify(&self.provider.claims(&grant, now_secs).await?))
+        let claims = self.provider.claims(&grant, now_secs).await?;
+        Ok((self.rules.identify(&claims), claims))
     }
 }
 

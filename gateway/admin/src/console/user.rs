@@ -6,10 +6,10 @@ use super::session::{self, Claims, Subject};
 use crate::AdminCaller;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, KeyRow};
-use hayloft_gateway_api::auth::{AuthSource, Caller, Payload, SignatureVersion};
+use hayloft_gateway_api::auth::session::Origin;
+use hayloft_gateway_api::auth::{self, AuthSource, Caller, KeyLookup as _, Payload, SignatureVersion};
 use hayloft_gateway_data::DomainError;
 use hayloft_gateway_data::control::confirmations::Item;
-use hayloft_gateway_http::access_log;
 use hayloft_gateway_http::query::Query;
 use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
@@ -20,15 +20,16 @@ const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum User {
     Operator(AdminCaller),
-    Key(Arc<KeyRow>),
+    /// With the trust through which the user acts as the key, if any.
+    Key(Arc<KeyRow>, Option<Origin>),
 }
 
 impl User {
     fn logged(self) -> Self {
         match self {
             Self::Operator(operator) => Self::Operator(operator.logged()),
-            Self::Key(ref key) => {
-                access_log::annotate(|request| request.access_key = Some(key.id.to_string()));
+            Self::Key(ref key, ref origin) => {
+                auth::note_authenticated(&key.id, origin.as_ref());
                 self
             }
         }
@@ -72,10 +73,17 @@ impl Console {
             Subject::Key(id) => match self.gateway.control.key(&KeyId(id.clone())).await {
                 Ok(key) => {
                     let credential = key.secret.clone();
-                    (User::Key(key), credential)
+                    (User::Key(key, None), credential)
                 }
                 Err(DomainError::NoSuchKeyId { .. }) => return Ok(None),
                 Err(error) => return Err(error.into()),
+            },
+            Subject::Trusted(id, origin) => match self.gateway.find(id).await? {
+                Some(key) if self.gateway.is_trusted(&key.id, origin).await? => {
+                    let credential = key.secret.clone();
+                    (User::Key(key, Some(origin.clone())), credential)
+                }
+                _ => return Ok(None),
             },
             Subject::Person(name) => match &self.sign_on {
                 Some(sign_on) => {
@@ -118,7 +126,7 @@ impl Console {
 /// The caller that S3 and K2V authorize for a user.
 pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
     match user {
-        User::Key(key) => Ok(Caller {
+        User::Key(key, _) => Ok(Caller {
             key: Some(key.clone()),
             session: None,
             payload: Payload::Unsigned,

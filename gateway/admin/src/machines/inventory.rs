@@ -10,7 +10,7 @@ use hayloft_common::schema::setting::{Destination, Replication, Target};
 use hayloft_common::schema::{BucketRow, KeyRow};
 use hayloft_gateway_data::control::cached_settings::Settings;
 use hayloft_gateway_data::control::confirmations::Item;
-use hayloft_gateway_data::{Control, DomainError, SubscriberKind, bucket_name};
+use hayloft_gateway_data::{Control, DomainError, Freshness, SubscriberKind, bucket_name};
 use hayloft_proto::admin::ReviewItem;
 use hayloft_proto::roster::{Review, Roster};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ impl InventoryEntry {
         }
         let is_paused = match self.item {
             Item::Target(_) | Item::Origin(_) | Item::Lifecycle(_) => true,
-            Item::Access(_) | Item::Key(_) | Item::Token(_) => review.pauses_clients,
+            Item::Access(_) | Item::Key(_) | Item::Token(_) | Item::Trust(_) => review.pauses_clients,
             Item::Machine(_) => false,
         };
         ReviewItem { id: self.id(), description, advice: kind_and_advice(&self.item).1.to_owned(), is_paused }
@@ -74,6 +74,11 @@ fn kind_and_advice(item: &Item) -> (&'static str, &'static str) {
         Item::Token(_) => (
             "token",
             "Admin tokens: the gateway could create or see them. Replace them with `hayloft token create` and `hayloft token delete`.",
+        ),
+        Item::Trust(_) => (
+            "trust",
+            "Trusts let an identity act as a key, and the gateway could have added one or changed its issuer's keys. Remove unknown ones \
+             with `hayloft key trust remove`, and add those with given keys or a private CA again.",
         ),
         Item::Machine(_) => (
             "machine",
@@ -181,6 +186,11 @@ impl Admin {
             description: format!("\"{}\", with scope {}", token.name.value, token.scope.value.join(", ")),
             item: Item::Token(token.id.clone()),
             name: token.id,
+        }));
+        all.extend(control.trusts(Freshness::Latest).await?.iter().map(|trust| InventoryEntry {
+            item: Item::Trust(trust.id()),
+            name: trust.id().to_string(),
+            description: format!("the key {} trusts {}", trust.key, trust.rule.describe()),
         }));
         all.extend(self.trust().roster().iter().flat_map(|roster| machine_items(roster)));
         all.sort_by(|a, b| a.item.cmp(&b.item));

@@ -19,13 +19,14 @@ use std::time::Duration;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The changes that an unconfirmed token may make, because they give nobody access and delete no data. Any other is refused rather than
 /// listed: it could arrive between the operator's look at the list and the confirmation.
-const HARMLESS: [Endpoint; 8] = [
+const HARMLESS: [Endpoint; 9] = [
     Endpoint::CreateBucketSnapshot,
     Endpoint::CreateMetadataSnapshot,
     Endpoint::CreateRecoveryPoint,
     Endpoint::DeleteAdminToken,
     Endpoint::DeleteKey,
     Endpoint::DenyBucketKey,
+    Endpoint::RemoveKeyTrust,
     Endpoint::RetryBlockResync,
     Endpoint::TestTarget,
 ];

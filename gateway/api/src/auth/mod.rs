@@ -9,6 +9,7 @@ mod attempt;
 pub mod chunked;
 pub mod error;
 pub mod form;
+mod lookup;
 pub mod payload;
 pub mod presigned;
 pub mod proxy;
@@ -18,7 +19,8 @@ pub mod sigv2;
 pub mod sigv4;
 pub mod verify;
 
-pub(crate) use attempt::Attempt;
+pub use attempt::note_authenticated;
+pub(crate) use attempt::{Attempt, note_claimed_key};
 pub use error::{AuthError, names_customer_key};
 pub use hayloft_proto::http::canonical;
 pub use payload::Payload;

@@ -6,6 +6,8 @@ use super::canonical::{self, CanonicalForm, Signable};
 use super::chunked::ChunkSigner;
 use super::error::Signed;
 use super::error::{AuthError, SignatureMismatch};
+pub use super::lookup::KeyLookup;
+use super::lookup::check_trust;
 use super::payload::Payload;
 use super::presigned::{self, Presigned};
 use super::proxy::{self, ProxyChange};
@@ -13,10 +15,8 @@ use super::public_url::PublicUrl;
 use super::session::{SessionScope, UnverifiedToken};
 use super::sigv2;
 use super::sigv4::{self, Authorization, Credential, SigningKey, SigningKeys};
-use async_trait::async_trait;
 use hayloft_common::boxed;
-use hayloft_common::schema::{KeyId, KeyRow};
-use hayloft_gateway_data::{DomainError, Gateway};
+use hayloft_common::schema::KeyRow;
 use hayloft_gateway_http::{date, proxies, vhost};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, DATE};
@@ -64,28 +64,6 @@ impl AuthConfig {
 
 /// The head of a request, with path and query decoded once.
 pub type RequestHead<'a> = Signable<'a>;
-
-/// Where access keys are looked up.
-#[async_trait]
-pub trait KeyLookup: Send + Sync {
-    /// The key, if it exists and may be used now.
-    async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError>;
-}
-
-#[async_trait]
-impl KeyLookup for Gateway {
-    async fn find(&self, id: &str) -> Result<Option<Arc<KeyRow>>, DomainError> {
-        // Skip the lookup for a malformed id.
-        if !KeyId::is_well_formed(id) {
-            return Ok(None);
-        }
-        match self.control.key(&KeyId(id.to_owned())).await {
-            Ok(key) => Ok(Some(key)),
-            Err(DomainError::NoSuchKeyId { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-}
 
 /// The authenticated sender of a request, and how its body was signed.
 #[derive(Debug, Clone)]
@@ -144,6 +122,7 @@ impl Caller {
             *key = found
                 .filter(|found| found.secret == key.secret)
                 .ok_or_else(|| AuthError::UnknownKey { id: key.id.0.clone() })?;
+            check_trust(&key.id, self.session.as_deref(), keys).await?;
         }
         Ok(())
     }
@@ -252,7 +231,8 @@ pub(super) async fn credentials_of(
     if unverified.session.until_secs < now_secs {
         return Err(AuthError::SessionExpired);
     }
-    let scope = unverified.session.parse_scope().map_err(|_| AuthError::SecurityToken)?;
+    let scope = unverified.into_scope().map_err(|_| AuthError::SecurityToken)?;
+    check_trust(&key.id, Some(&scope), keys).await?;
     Ok((key, Some(Arc::new(scope)), Some(secret)))
 }
 

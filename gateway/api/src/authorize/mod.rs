@@ -21,7 +21,7 @@ use hayloft_gateway_data::access::AccessDecision;
 use hayloft_gateway_data::control::confirmations::Item;
 use hayloft_gateway_data::limits::CONTROL_REFRESH;
 use hayloft_gateway_data::{Bucket, CallerAccess, DomainError, DomainResult, Gateway, Right, VersionName};
-use hayloft_gateway_http::access_log;
+use hayloft_gateway_http::{access_log, attribution};
 use request::ConditionValues;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +52,18 @@ impl AccessRequest {
     fn denied(&self, action: Action) -> NotAuthorized {
         tracing::debug!(action = action.name, bucket = self.bucket, "not allowed");
         NotAuthorized::Denied { bucket: self.bucket.clone(), action }
+    }
+
+    /// Explains a denial to the operator. `permissions` are the rights of the caller's key.
+    fn note_refusal(&self, action: Action, permissions: Permissions) {
+        let (name, bucket) = (action.name, &self.bucket);
+        attribution::set_refusal(|| match action.right {
+            _ if self.requester.is_anonymous() => format!("{name} on {bucket} needs a key"),
+            right if right.is_in(permissions) => format!("a policy does not allow {name} on {bucket}"),
+            Right::Read => format!("no read right on {bucket}"),
+            Right::Write => format!("no write right on {bucket}"),
+            Right::Owner => format!("no owner right on {bucket}, which {name} needs"),
+        });
     }
 }
 
@@ -167,10 +179,12 @@ pub async fn admit(
         cached if request.requester.is_anonymous() => cached?,
         _ => access(gateway, request, Lookup::Fresh).await?,
     };
+    attribution::set_bucket(access.bucket.id());
     let mut actions = std::iter::once(&request.action).chain(alternatives);
     if actions.any(|action| decide::could_allow(&access, request, *action)) {
         Ok(Admitted(access))
     } else {
+        request.note_refusal(request.action, access.permissions);
         Err(request.denied(request.action))
     }
 }
@@ -205,9 +219,11 @@ async fn access(
 async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<Decision, NotAuthorized> {
     let mut lookup = Lookup::Cached;
     loop {
-        let decided = match access(gateway, request, lookup).await {
-            Ok(access) => decide(gateway, access, request).await,
-            Err(error) => Err(error),
+        let (found, decided) = match access(gateway, request, lookup).await {
+            Ok(access) => {
+                (Some((access.bucket.id(), access.permissions)), decide(gateway, access, request).await)
+            }
+            Err(error) => (None, Err(error)),
         };
         let may_be_stale = match &decided {
             Ok(decision) => decision.outcome == AccessDecision::CheckObjectAcl,
@@ -217,6 +233,12 @@ async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<De
             }
         };
         if !may_be_stale || lookup == Lookup::Fresh || request.requester.is_anonymous() {
+            if let Some((bucket, permissions)) = found {
+                attribution::set_bucket(bucket);
+                if let Err(NotAuthorized::Denied { action, .. }) = &decided {
+                    request.note_refusal(*action, permissions);
+                }
+            }
             return decided;
         }
         lookup = Lookup::Fresh;

@@ -50,6 +50,8 @@ codes! {
     EntityTooLarge = 400,
     EntityTooSmall = 400,
     ExpiredToken = 400,
+    ExpiredTokenException = 400,
+    IDPCommunicationError = 400,
     IncompleteBody = 400,
     InsufficientStorage = 507,
     InternalError = 500,
@@ -60,6 +62,7 @@ codes! {
     InvalidBucketState = 409,
     InvalidDigest = 400,
     InvalidEncryptionAlgorithmError = 400,
+    InvalidIdentityToken = 400,
     InvalidObjectState = 403,
     InvalidPart = 400,
     InvalidPartNumber = 416,
@@ -109,6 +112,7 @@ codes! {
     SignatureDoesNotMatch = 403,
     SlowDown = 503,
     UnresolvableGrantByEmailAddress = 400,
+    ValidationError = 400,
     XAmzContentSHA256Mismatch = 400,
 }
 

@@ -54,7 +54,7 @@ use hayloft_gateway_data::Gateway;
 use hayloft_gateway_http::query::Query;
 use hayloft_gateway_http::server::RequestInfo;
 use hayloft_gateway_http::vhost;
-use hayloft_gateway_http::{access_log, percent};
+use hayloft_gateway_http::{access_log, attribution, percent};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use operation::{Level, RequiredAuth};
@@ -241,6 +241,9 @@ impl Api for S3 {
 
     fn error_response(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
         access_log::annotate(|request| request.result = Some(error.code.name()));
+        if [403, 507].contains(&error.code.status()) {
+            attribution::set_refusal(|| error.message.clone());
+        }
         error.response(context)
     }
 }

@@ -6,7 +6,8 @@ use crate::control::types::VersioningMode;
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
-use hayloft_common::schema::setting::number::{FEED, NO_NULL};
+use hayloft_common::schema::setting::key_trust::KeyTrust;
+use hayloft_common::schema::setting::number::{FEED, KEY_TRUST, NO_NULL};
 use hayloft_common::schema::setting::{
     FeedRecord, ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus,
 };
@@ -25,6 +26,8 @@ pub struct Settings {
     origin: OnceLock<DomainResult<Option<Origin>>>,
     /// Cached, because delivery goes through all buckets when one changes.
     subscribers: OnceLock<DomainResult<Vec<Subscriber>>>,
+    /// Cached, because unauthenticated callers make gateways go through all trusts.
+    trust: OnceLock<Option<Arc<KeyTrust>>>,
 }
 
 impl From<SettingsRow> for Settings {
@@ -35,6 +38,7 @@ impl From<SettingsRow> for Settings {
             versioning: OnceLock::new(),
             origin: OnceLock::new(),
             subscribers: OnceLock::new(),
+            trust: OnceLock::new(),
         }
     }
 }
@@ -62,6 +66,13 @@ impl Settings {
     /// The subscribers of the bucket's change feed, in order.
     pub fn subscribers(&self) -> DomainResult<&[Subscriber]> {
         self.subscribers.get_or_init(|| Subscriber::all(&self.row)).as_deref().map_err(Clone::clone)
+    }
+
+    /// The trust that this row holds, if it is one's. An unreadable one admits nobody.
+    pub(super) fn trust(&self) -> Option<&Arc<KeyTrust>> {
+        let read =
+            || read_record::<KeyTrust>(&self.row, KEY_TRUST).filter(|trust| trust.id() == self.row.bucket);
+        self.trust.get_or_init(|| read().map(Arc::new)).as_ref()
     }
 
     /// The time in microseconds below which imported versions get their ids. Zero if the bucket never had an origin.

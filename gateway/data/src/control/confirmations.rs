@@ -19,6 +19,7 @@ pub enum Item {
     Key(String),
     Token(String),
     Machine(NodeId),
+    Trust(BucketId),
 }
 
 /// The stored progress of a review.

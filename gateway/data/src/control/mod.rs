@@ -22,6 +22,7 @@ pub mod subscribers;
 pub mod table;
 mod targets;
 pub(crate) mod tokens;
+mod trusts;
 pub mod types;
 pub(crate) mod usage;
 

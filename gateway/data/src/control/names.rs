@@ -16,27 +16,8 @@ use hayloft_proto::message::table::ReadRow;
 
 /// Enforces the S3 bucket naming rules that matter for compatibility with DNS and client tools.
 pub(crate) fn check_name(name: &str) -> DomainResult<()> {
-    let invalid = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
-    let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    if !(3..=63).contains(&name.len()) {
-        return invalid("it must have 3 to 63 characters");
-    }
-    if !name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.') {
-        return invalid("it may contain only lower-case letters, digits, dots and hyphens");
-    }
-    if !is_valid_edge(name.chars().next()) || !is_valid_edge(name.chars().last()) {
-        return invalid("it must begin and end with a letter or digit");
-    }
-    if name.contains("..") || name.contains(".-") || name.contains("-.") {
-        return invalid("a dot must be between letters or digits");
-    }
-    if name.split('.').count() == 4 && name.split('.').all(|p| p.parse::<u8>().is_ok()) {
-        return invalid("it must not look like an IP address");
-    }
-    if name.starts_with("xn--") || name.ends_with("-s3alias") || name.ends_with("--ol-s3") {
-        return invalid("xn--, -s3alias and --ol-s3 are reserved");
-    }
-    Ok(())
+    hayloft_common::schema::check_bucket_name(name)
+        .map_err(|rule| DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule })
 }
 
 fn target_of(row: Option<&CasRow>) -> Option<BucketId> {

@@ -35,6 +35,8 @@ const fn required(name: &'static str, description: &'static str) -> Parameter {
 const ID: Parameter = required("id", "The full ID.");
 const BUCKET_ID: Parameter = required("bucketId", "The bucket's ID.");
 const KEY: Parameter = required("key", "The object's key.");
+const ACCESS_KEY_ID: Parameter = optional("accessKeyId", "string", "The ID of an access key.");
+const OPTIONAL_BUCKET_ID: Parameter = optional("bucketId", "string", "The ID of a bucket.");
 const OPTIONAL_ID: Parameter = optional("id", "string", "The full ID.");
 const GLOBAL_ALIAS: Parameter = optional("globalAlias", "string", "The bucket's name.");
 const SEARCH: Parameter =
@@ -269,6 +271,16 @@ impl Operation {
                 KEYS.op::<api::KeyInfo>("Change an access key").query(&[ID]).body::<api::KeySettings>()
             }
             E::DeleteKey => KEYS.op::<()>("Delete an access key").query(&[ID]),
+            E::ListKeyTrusts => KEYS
+                .op::<Vec<api::KeyTrustInfo>>("List the identities that one key, or any key, trusts")
+                .query(&[ACCESS_KEY_ID]),
+            E::AddKeyTrust => KEYS
+                .op::<api::KeyTrustInfo>("Let an identity act as an access key; also needs the scope `ShowSecretKey`")
+                .body::<api::AddKeyTrust>(),
+            E::RemoveKeyTrust => KEYS.op::<()>("Remove a trust, and end its sessions").query(&[ID]),
+            E::GetActivity => KEYS
+                .op::<api::ActivityReport>("Get the use of one key or bucket, or else the last use of all keys")
+                .query(&[ACCESS_KEY_ID, OPTIONAL_BUCKET_ID]),
             E::ListBuckets => BUCKETS
                 .op::<Vec<api::BucketListItem>>("List the buckets")
                 .query(&[OFFSET, LIMIT, IDS, SIZES, ACCESS]),

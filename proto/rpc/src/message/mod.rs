@@ -4,6 +4,7 @@
 //! and fields may only be appended, with `#[serde(default)]` (an older receiver skips them). Any other change takes a new number. The storage
 //! node's [`crate::transport::server::Handler`] serves the messages.
 
+pub mod activity;
 pub mod block;
 pub mod bridge;
 pub mod cas;

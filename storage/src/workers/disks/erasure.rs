@@ -5,7 +5,6 @@
 use crate::meta::{JOURNAL_PADDING, Space};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, WorkerError};
-use hayloft_common::schema::TableId;
 use std::time::Duration;
 
 /// The round's `wanted` is the time of the first change that has not been erased.
@@ -34,10 +33,6 @@ pub(super) fn has_space(background: &Background, is_requested: bool) -> bool {
         || is_requested && rows.metadata_space.has_free_space(JOURNAL_PADDING + needed)
 }
 
-fn row_writes(background: &Background) -> u64 {
-    TableId::ALL.iter().map(|table| background.recovery.writes_to(Space::Table(*table))).sum()
-}
-
 /// Records that rows have changed, and returns whether they have waited long enough. After a start, a change is assumed.
 pub(super) async fn is_due(background: &Background) -> Result<bool, WorkerError> {
     let (node, now_ms) = (&background.node, background.node.env.wall_millis());
@@ -49,7 +44,7 @@ pub(super) async fn is_due(background: &Background) -> Result<bool, WorkerError>
     if let Some(since_ms) = background.block_work.round(node, ROUND).await?.wanted {
         return Ok(now_ms.abs_diff(since_ms) >= delay(background).as_millis() as u64);
     }
-    let has_changed = *background.writes_at_erasure.lock() != Some(row_writes(background));
+    let has_changed = *background.writes_at_erasure.lock() != Some(background.row_writes());
     if has_changed && node.metadata_allowance() > 0 {
         background.block_work.change_round(node, ROUND, |round| round.request(now_ms)).await?;
     }
@@ -58,7 +53,7 @@ pub(super) async fn is_due(background: &Background) -> Result<bool, WorkerError>
 
 /// The erasure stays due if the working space did not suffice for all files.
 pub(super) async fn run(background: &Background) -> Result<(), WorkerError> {
-    let (node, writes) = (&background.node, row_writes(background));
+    let (node, writes) = (&background.node, background.row_writes());
     background.recovery.erase().await;
     let max_bytes = working_space(background) / 2;
     let is_complete = read_blocking(node, move |node| {

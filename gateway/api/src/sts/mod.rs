@@ -1,10 +1,13 @@
-//! STS on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity.
+//! STS on the S3 port: AssumeRole, AssumeRoleWithWebIdentity, GetSessionToken and GetCallerIdentity.
 //!
 //! Temporary credentials have the permissions of the key that requested them, optionally restricted by a session policy. There
 //! are no roles, and nothing is stored ([`crate::auth::session`]).
 
-use crate::auth::session::{self, Credentials, Session};
+mod web_identity;
+
+use crate::auth::session::{self, Credentials, Origin, Session};
 use crate::auth::{self, AuthConfig, AuthSource, Caller, RequestHead};
+use crate::identity::Issuers;
 use crate::pipeline::{PipelineError, host_of};
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::XmlWriter;
@@ -18,7 +21,7 @@ use hayloft_gateway_http::observe::Endpoint;
 use hayloft_gateway_http::query::Query;
 use hayloft_gateway_http::response::typed_response;
 use hayloft_gateway_http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
-use hayloft_gateway_http::{date, percent};
+use hayloft_gateway_http::{access_log, date, percent};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use std::ops::RangeInclusive;
@@ -37,13 +40,20 @@ pub struct WithSts<H> {
     gateway: Arc<Gateway>,
     env: Env,
     auth: AuthConfig,
+    issuers: Issuers,
 }
 
 impl<H: Handler> WithSts<H> {
     /// `auth` is the S3 API's authentication configuration.
     pub fn new(s3: H, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
         // Signature version 2 is disabled, because it does not sign the body, which holds the action and its policy.
-        Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
+        Self {
+            s3,
+            gateway,
+            issuers: Issuers::new(env.clone()),
+            env,
+            auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() },
+        }
     }
 
     async fn serve(
@@ -57,7 +67,11 @@ impl<H: Handler> WithSts<H> {
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(|e| S3Error::new(Code::IncompleteBody, e.to_string()))?;
             if text.len() + piece.len() > MAX_BODY {
-                return Err(S3Error::invalid_request("The request is too long."));
+                let has_token = [&text[..], &piece]
+                    .iter()
+                    .any(|part| String::from_utf8_lossy(part).contains(web_identity::TOKEN));
+                let code = if has_token { Code::ValidationError } else { Code::InvalidRequest };
+                return Err(S3Error::new(code, "The request is too long."));
             }
             text.extend_from_slice(&piece);
         }
@@ -67,13 +81,25 @@ impl<H: Handler> WithSts<H> {
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
         let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(PipelineError::from)?;
         let path = percent::decode(parts.uri.path(), false).map_err(PipelineError::from)?;
-        // `AssumeRoleWith*` requests are never signed, so they must be rejected before authentication.
+        let now_secs = self.env.wall_millis() / 1000;
+        // `AssumeRoleWith*` requests are never signed.
         let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
         let mut actions = form.get("Action").into_iter().chain(query.get("Action"));
-        if let Some(name) = actions.find(|name| name.starts_with("AssumeRoleWith")) {
-            return Err(S3Error::not_implemented(format_args!(
-                "`{name}` (sign AssumeRole with an access key instead)"
-            )));
+        match actions.find(|name| name.starts_with("AssumeRoleWith")) {
+            Some(web_identity::ACTION) => {
+                *action = web_identity::ACTION;
+                let form = parameters(&parts, text)?;
+                let grant = web_identity::verify(&self.gateway, &self.issuers, &form, now_secs).await?;
+                return StsRequest { form, key: &grant.key, now_secs, id: &info.id }
+                    .assume_role(Some(&grant));
+            }
+            Some(name) => {
+                let instead = format_args!(
+                    "`{name}` (use AssumeRoleWithWebIdentity, or sign AssumeRole with an access key)"
+                );
+                return Err(S3Error::not_implemented(instead));
+            }
+            None => {}
         }
         let host = host_of(&parts);
         let head = RequestHead {
@@ -84,7 +110,6 @@ impl<H: Handler> WithSts<H> {
             headers: &parts.headers,
             host: &host,
         };
-        let now_secs = self.env.wall_millis() / 1000;
         let attempt = auth::Attempt::new(&self.gateway);
         let caller =
             attempt.finish(&info.peer, auth::authenticate(&self.auth, now_secs, head, &attempt).await).await;
@@ -96,17 +121,7 @@ impl<H: Handler> WithSts<H> {
             return Err(S3Error::access_denied(text));
         }
 
-        // Parameters may be in the URL too. Ignoring one, such as a policy, would grant more than was requested.
-        let in_url = parts.uri.query().unwrap_or_default();
-        let form =
-            String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
-        let form = form
-            .ok_or_else(|| S3Error::invalid_request("The request body is not a valid URL-encoded form."))?;
-        if let Some(name) = form.duplicate() {
-            let text = format!("The parameter `{name}` is given more than once.");
-            return Err(S3Error::argument(name, "", text));
-        }
-        let call = StsRequest { form, key: &key, now_secs, id: &info.id };
+        let call = StsRequest { form: parameters(&parts, text)?, key: &key, now_secs, id: &info.id };
         let require_access_key = || match session {
             Some(_) => Err(S3Error::access_denied(
                 "Temporary credentials cannot be used to request new credentials. Use an access key.",
@@ -121,7 +136,7 @@ impl<H: Handler> WithSts<H> {
             "AssumeRole" => {
                 *action = "AssumeRole";
                 require_access_key()?;
-                call.assume_role()
+                call.assume_role(None)
             }
             "GetSessionToken" => {
                 *action = "GetSessionToken";
@@ -131,6 +146,19 @@ impl<H: Handler> WithSts<H> {
             other => Err(S3Error::not_implemented(format_args!("the action `{other}`"))),
         }
     }
+}
+
+/// Parameters may be in the URL too. Ignoring one, such as a policy, would grant more than was requested.
+fn parameters(parts: &Parts, body: Vec<u8>) -> S3Result<Query> {
+    let in_url = parts.uri.query().unwrap_or_default();
+    let form = String::from_utf8(body).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
+    let form =
+        form.ok_or_else(|| S3Error::invalid_request("The request body is not a valid URL-encoded form."))?;
+    if let Some(name) = form.duplicate() {
+        let text = format!("The parameter `{name}` is given more than once.");
+        return Err(S3Error::argument(name, "", text));
+    }
+    Ok(form)
 }
 
 /// An authenticated request.
@@ -166,11 +194,11 @@ impl StsRequest<'_> {
                 format!("GetSessionToken does not accept `{name}`. Use AssumeRole to restrict credentials.");
             return Err(S3Error::new(Code::InvalidArgument, text));
         }
-        let (issued, until_secs) = self.credentials(&TOKEN_LIFETIME, String::new())?;
+        let (issued, until_secs) = self.credentials(&TOKEN_LIFETIME, String::new(), None)?;
         Ok(self.document("GetSessionToken", |xml| write_credentials(xml, &issued, until_secs)))
     }
 
-    fn assume_role(&self) -> S3Result<XmlWriter> {
+    fn assume_role(&self, grant: Option<&web_identity::Grant>) -> S3Result<XmlWriter> {
         let policy = self.form.get("Policy").unwrap_or_default();
         if policy.len() > session::MAX_POLICY {
             let text = format!("The policy is longer than {} bytes.", session::MAX_POLICY);
@@ -179,9 +207,14 @@ impl StsRequest<'_> {
         if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {
             return Err(S3Error::not_implemented(format_args!("`{name}` (use an inline `Policy` instead)")));
         }
-        let (issued, until_secs) = self.credentials(&ROLE_LIFETIME, policy.to_owned())?;
+        let (issued, until_secs) =
+            self.credentials(&ROLE_LIFETIME, policy.to_owned(), grant.map(|grant| &grant.origin))?;
         let name = self.form.get("RoleSessionName").unwrap_or("session");
-        Ok(self.document("AssumeRole", |xml| {
+        Ok(self.document(grant.map_or("AssumeRole", |_| web_identity::ACTION), |xml| {
+            if let Some(web_identity::Grant { origin, trust, .. }) = grant {
+                xml.text("SubjectFromWebIdentityToken", &origin.subject);
+                xml.text("Audience", &trust.rule.audience).text("Provider", &trust.rule.issuer);
+            }
             write_credentials(xml, &issued, until_secs);
             let arn = format!("arn:aws:sts::{ACCOUNT}:assumed-role/{}/{name}", self.key.id);
             xml.open("AssumedRoleUser").text("Arn", &arn);
@@ -193,6 +226,7 @@ impl StsRequest<'_> {
         &self,
         (allowed, default_secs): &(RangeInclusive<u64>, u64),
         policy: String,
+        origin: Option<&Origin>,
     ) -> S3Result<(Credentials, u64)> {
         let requested = self.form.get("DurationSeconds").map(str::parse).transpose();
         let seconds = requested
@@ -205,7 +239,10 @@ impl StsRequest<'_> {
         })?;
         let session = Session { key: self.key.id.0.clone(), until_secs: self.now_secs + seconds, policy };
         session.parse_scope().map_err(|error| S3Error::new(Code::MalformedPolicy, error.to_string()))?;
-        Ok((session.credentials(&self.key.secret), session.until_secs))
+        let secret = &self.key.secret;
+        let issued = origin
+            .map_or_else(|| session.credentials(secret), |origin| session.credentials_from(origin, secret));
+        Ok((issued, session.until_secs))
     }
 }
 
@@ -232,9 +269,13 @@ impl<H: Handler> Handler for WithSts<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         let content_type =
             request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-        let is_sts = request.method() == Method::POST
-            && request.uri().path() == "/"
+        let is_form = request.method() == Method::POST
             && content_type.starts_with(b"application/x-www-form-urlencoded");
+        // AWS's own example, and some SDKs, put every parameter into the URL.
+        let is_in_url = |query: &str| {
+            query.split('&').any(|pair| pair.strip_prefix("Action=") == Some(web_identity::ACTION))
+        };
+        let is_sts = request.uri().path() == "/" && (is_form || request.uri().query().is_some_and(is_in_url));
         if !is_sts {
             return self.s3.handle(request, info);
         }
@@ -244,6 +285,7 @@ impl<H: Handler> Handler for WithSts<H> {
             let (status, xml) = match self.serve(parts, body, &info, &mut action).await {
                 Ok(xml) => (StatusCode::OK, xml),
                 Err(error) => {
+                    access_log::annotate(|request| request.result = Some(error.code.name()));
                     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
                     (status, error_document(&error, &info.id))
                 }

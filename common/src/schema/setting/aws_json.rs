@@ -3,8 +3,8 @@
 //! Documents that are already in the stored format are unchanged. Unknown fields are kept, so that the setting's parser can name them in
 //! its error.
 
-use hayloft_common::policy::Policy;
-use hayloft_common::schema::setting::Kind;
+use super::Kind;
+use crate::policy::Policy;
 use serde_json::{Value, json};
 
 /// Fields that the AWS CLI names differently from the XML, in any setting and at any depth.
@@ -30,7 +30,7 @@ const RENAMED: [(&str, &str); 18] = [
 ];
 
 /// Converts a setting to the stored format. `names` are the bucket's global aliases, which a policy's resources may use.
-pub(super) fn to_stored_format(kind: &Kind, mut value: Value, names: &[String]) -> Result<Value, String> {
+pub fn to_stored_format(kind: &Kind, mut value: Value, names: &[String]) -> Result<Value, String> {
     if kind.name == "policy" {
         return policy(value, names);
     }

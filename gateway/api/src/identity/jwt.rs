@@ -6,7 +6,7 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum JwtError {
+pub enum JwtError {
     #[error("its algorithm {0:?} is not allowed")]
     Algorithm(String),
     #[error("its header has an unsupported `{0}`")]
@@ -17,16 +17,16 @@ pub(super) enum JwtError {
     Signature,
 }
 
-pub(super) struct Jwt<'a> {
+pub struct Jwt<'a> {
     header: Value,
     /// Untrusted until [`Jwt::verify`] succeeds.
-    pub(super) claims: Value,
+    pub claims: Value,
     signed: &'a str,
     signature: &'a str,
 }
 
 impl<'a> Jwt<'a> {
-    pub(super) fn parse(token: &'a str) -> Option<Self> {
+    pub fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let json = |part| serde_json::from_slice(&decode(part)?).ok();
@@ -38,15 +38,23 @@ impl<'a> Jwt<'a> {
         })
     }
 
-    pub(super) fn algorithm(&self) -> &str {
+    pub fn algorithm(&self) -> &str {
         self.header["alg"].as_str().unwrap_or_default()
+    }
+
+    /// Refuses what no published key could verify, so that an issuer is not contacted for it.
+    pub(super) fn check_is_asymmetric(&self) -> Result<(), JwtError> {
+        match self.verify(&[], None) {
+            Err(JwtError::NoMatchingKey) => Ok(()),
+            other => other,
+        }
     }
 
     /// Verifies an HMAC with `secret`, and any other signature with the `published` JSON Web Keys. A published key is never an HMAC key,
     /// because anyone can read it.
-    pub(super) fn verify(&self, published: &[Value], secret: Option<&str>) -> Result<(), JwtError> {
+    pub fn verify(&self, published: &[Value], secret: Option<&str>) -> Result<(), JwtError> {
         self.check_header()?;
-        let not_allowed = || JwtError::Algorithm(self.algorithm().to_owned());
+        let not_allowed = || JwtError::Algorithm(self.algorithm().chars().take(16).collect());
         let algorithm: Algorithm = self.algorithm().parse().map_err(|_| not_allowed())?;
         let keys: Vec<_> = if matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512) {
             DecodingKey::from_secret(secret.ok_or_else(not_allowed)?.as_bytes()).into_iter().collect()
