@@ -92,7 +92,9 @@ def test_an_archive_loads_under_the_names_of_the_manual_and_the_chart() -> None:
 def test_from_the_registry_to_a_shared_file(registry: str, tmp_path: pathlib.Path) -> None:
     name = f"{registry}/owner/hayloft"
     version = publish(name, tmp_path / "top")
-    manifests = json.loads(podman("manifest", "inspect", f"{name}:latest"))["manifests"]
+    accept = "Accept: application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json"
+    options = ["-fsS", "--cacert", tmp_path / "tls.crt", "--user", f"owner:{PASSWORD}", "--header", accept]
+    manifests = json.loads(run("curl", *options, f"https://{registry}/v2/owner/hayloft/manifests/latest"))["manifests"]
     assert sorted(manifest["platform"]["architecture"] for manifest in manifests) == ["amd64", "arm64"]
     chart = [f"oci://{name}/charts/hayloft", f"--version={version}", "--set=server.existingSecret=admin"]
     assert f'image: "{name}:{version}"' in run("helm", "template", "s3", *chart)

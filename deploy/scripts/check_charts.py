@@ -7,6 +7,7 @@ Nomad, if installed, validates the job except for its Docker settings.
 
 import json
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -86,6 +87,15 @@ def check_secrets() -> None:
         assert refusal.returncode and value in refusal.stderr, refusal
     for settings in (ROSTER, SHARED_SECRET):
         assert render(*settings) == render(*settings)
+
+
+def check_mistakes() -> None:
+    for mistake in ("image.tag=1", "storage.capacity=500GB", "publicUrl=s3.example.org", "provision.file=hayloft.toml"):
+        refusal = subprocess.run(["helm", "template", CHART, *ROSTER, "--set", mistake], capture_output=True, text=True)
+        assert refusal.returncode and mistake.partition("=")[0].removesuffix(".tag") in refusal.stderr, refusal
+    notes = helm("install", "hay", CHART, "--dry-run=client", *ROSTER, "--set", "server.tolerrations=1,nodeSelector.a=b")
+    assert re.findall("value (.*) has no effect", notes) == ["nodeSelector", "server.tolerrations"], notes
+    assert "'10000000'" in str(render(*ROSTER, '--set-json=server.environment={"HAYLOFT_CACHE_DATA_SIZE": 10000000}'))
 
 
 def check_platform_settings(*settings: str) -> None:
@@ -183,6 +193,7 @@ def main() -> None:
     check_pool(3, "--is-upgrade")
     kubernetes_validate.validate(yaml.safe_load((DEPLOY / "examples/sidecar.yaml").read_text()), KUBERNETES, strict=True)
     check_secrets()
+    check_mistakes()
     check_platform_settings(*SHARED_SECRET)
     check_platform_settings(*ROSTER, "--set", "gateway.poolSecret=pool")
     check_server(*ROSTER)

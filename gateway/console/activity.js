@@ -33,6 +33,7 @@ function describe(report, hasCallers) {
       ["Received", size(entry?.receivedBytes ?? 0)],
       ["Sent", size(entry?.sentBytes ?? 0)],
     ]),
+    rows.length > 0 && h("h3", {}, "Refused requests"),
     rows.length > 0 &&
       table("Refused requests", ["Refused because", ...(hasCallers ? ["Key"] : []), ">Times", "Last"], rows),
   ];

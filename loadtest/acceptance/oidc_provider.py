@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import http.server
 import json
+import re
 import secrets
 import threading
 import time
@@ -149,6 +150,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.answer(behaviour.failure)
         elif path == "/realm/.well-known/openid-configuration":
             self.answer(200, provider.metadata())
+        elif path == "/keys" and not re.search(r"jwk-set\+json|\*/\*", self.headers.get("accept", "*/*")):
+            # As Kubernetes does.
+            self.answer(406)
         elif path == "/keys":
             self.answer(200, {"keys": [key.jwk() for key in behaviour.published]} if behaviour.published else {})
         elif path == "/authorize":

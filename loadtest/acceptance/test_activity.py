@@ -7,6 +7,7 @@ import signal
 import time
 from typing import Any
 
+import pytest
 from botocore.exceptions import ClientError
 from conftest import Cluster, has_ended, wait_for
 from console_http import fetch
@@ -81,3 +82,23 @@ def test_reads_are_counted_without_a_write_to_any_disk(home: Cluster) -> None:
 
     (node,), s3 = home.processes("storage"), client_at(home, int(home.s3["endpoints"][0].rpartition(":")[2]))
     wait_for(is_quiet_during_reads)
+
+
+def test_each_kind_of_refusal_has_one_reason(home: Cluster) -> None:
+    key = home.ctl("bucket", "create", "kept", "--protect", "1d")["key"]
+    credentials = {"aws_access_key_id": key["accessKeyId"], "aws_secret_access_key": key["secretAccessKey"]}
+    s3 = client_at(home, int(home.s3["endpoints"][0].rpartition(":")[2]), **credentials)
+    version = s3.put_object(Bucket="kept", Key="a")["VersionId"]
+    home.client().put_object(Bucket=home.s3["bucket"], Key="private")
+    assert s3.delete_objects(Bucket="kept", Delete={"Objects": [{"Key": "a", "VersionId": version}]})["Errors"]
+    with pytest.raises(ClientError):
+        s3.copy_object(Bucket="kept", Key="b", CopySource=f"{home.s3['bucket']}/private")
+    home.ctl("bucket", "set-quotas", "kept", "--max-size", "10")
+    for size in range(100, 112):
+        with pytest.raises(ClientError):
+            s3.put_object(Bucket="kept", Key="c", Body=bytes(size))
+    assert refusals(home, "key", key["accessKeyId"]) == {
+        "a policy does not allow s3:DeleteObjectVersion on kept": 1,
+        f"no read right on {home.s3['bucket']}": 1,
+        "the bucket's quota is reached": 12,
+    }

@@ -149,6 +149,24 @@ def test_a_file_with_an_error_changes_nothing_and_names_its_line(home: Cluster) 
     assert access(home) == before
 
 
+def test_a_restriction_or_the_end_of_a_protection_needs_a_request(small: Any) -> None:
+    home = small()
+    apply(home, FILE)
+    before = access(home)
+    for text in [
+        '[[bucket]]\nname = "site"\nanonymous = "none"',
+        '[[bucket]]\nname = "site"\ngrant = [{ key = "shop", read = true, write = false }]',
+        '[[key]]\nid = "restic"\ngenerate_secret = true\ncreate_buckets = false',
+        '[[bucket]]\nname = "backups"\nanonymous = "download"',
+    ]:
+        assert "add --revoke" in apply(home, text, code=1)
+    assert "ENDS PROTECTION" in apply(home, '[[bucket]]\nname = "backups"', "--revoke", "--dry-run")
+    assert access(home) == before
+    key = home.ctl("key", "create", "gallery")["accessKeyId"]
+    for text in ['[[key]]\nid = "gallery"\ngenerate_secret = true', '[[bucket]]\nname = "site"\nread = ["gallery"]']:
+        assert key in apply(home, text, code=1)
+
+
 def test_a_dump_gives_an_empty_cluster_the_same_access(small: Any) -> None:
     first, second = small(), small()
     apply(first, FILE)

@@ -182,7 +182,7 @@ def test_given_keys_vouch_only_for_their_own_trust(app: Application, provider: P
     assert app.works(app.client(app.assume(app.token(given)))) and provider.reads == 0
     other = Application(app.cluster, provider)
     other.trust()
-    assert (other.assume(app.token(given)), app.assume(app.token())) == ("AccessDenied", "AccessDenied")
+    assert other.assume(app.token(given)) == app.assume(app.token()) == "InvalidIdentityToken"
 
 
 def test_the_access_log_names_the_subject_and_holds_no_token(app: Application, tmp_path: pathlib.Path) -> None:

@@ -129,6 +129,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_format_is_stable() {
+        crate::golden::check::<Stored>();
+    }
+
+    #[test]
     fn a_full_ledger_forgets_the_oldest_and_says_so() {
         let mut ledger = Ledger::default();
         for at in 0..2 * MAX_PARTIES as u64 {

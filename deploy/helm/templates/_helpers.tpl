@@ -101,8 +101,13 @@ topologySpreadConstraints: {{ toJson . }}
 {{- end -}}
 {{- end -}}
 {{- with $values.publicUrl }}{{ $_ := set $defaults "HAYLOFT_PUBLIC_URL" . }}{{ end -}}
-{{- range $name, $value := merge $variables $defaults }}
-- { name: {{ $name }}, value: {{ $value | quote }} }
+{{ include "hayloft.variables" (merge $variables $defaults) }}
+{{- end }}
+
+{{/* Takes a map. Helm reads a number as a float, which would be printed with an exponent. */}}
+{{- define "hayloft.variables" -}}
+{{- range $name, $value := . }}
+- { name: {{ $name }}, value: {{ ternary (toJson $value) $value (kindIs "float64" $value) | quote }} }
 {{- end }}
 {{- end }}
 

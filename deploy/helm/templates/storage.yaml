@@ -45,9 +45,7 @@ spec:
             - { name: HAYLOFT_DATA_DIR, value: /var/lib/hayloft/data/blocks }
             - { name: HAYLOFT_RPC_SECRET_FILE, value: /run/secrets/hayloft/rpc_secret }
             - { name: HAYLOFT_ADMIN_API_BIND_ADDR, value: "[::]:3905" }
-            {{- range $name, $value := .Values.storage.environment }}
-            - { name: {{ $name }}, value: {{ $value | quote }} }
-            {{- end }}
+            {{- include "hayloft.variables" .Values.storage.environment | trim | nindent 12 }}
           ports:
             - { name: rpc, containerPort: 3901 }
             - { name: admin, containerPort: 3905 }

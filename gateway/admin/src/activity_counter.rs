@@ -34,13 +34,14 @@ fn entry(map: &mut BTreeMap<Party, Activity>, limit: usize, party: Party) -> Opt
 }
 
 impl Pending {
-    fn add(&mut self, now_ms: u64, request: &Finished, Attribution { key, bucket, refusal }: Attribution) {
+    fn add(&mut self, now_ms: u64, request: &Finished, attribution: Attribution) {
+        let Attribution { key, bucket, refusal, is_partly_refused } = attribution;
         let reason = match request.status {
             403 | 507 => {
                 refusal.or_else(|| Some(format!("{} got status {}", request.endpoint, request.status)))
             }
             400.. => refusal,
-            _ => None,
+            _ => refusal.filter(|_| is_partly_refused),
         };
         let counts =
             Counts { requests: 1, received_bytes: request.bytes_received, sent_bytes: request.bytes_sent };

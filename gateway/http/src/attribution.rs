@@ -24,8 +24,10 @@ pub enum KeyStatus {
 pub struct Attribution {
     pub key: Option<(String, KeyStatus)>,
     pub bucket: Option<BucketId>,
-    /// It counts only if the response is an error.
+    /// It counts only if the response is an error, or the request is partly refused.
     pub refusal: Option<String>,
+    /// Some entries of a batch were refused.
+    pub is_partly_refused: bool,
 }
 
 fn update(change: impl FnOnce(&mut Attribution)) {
@@ -44,6 +46,10 @@ pub fn set_bucket(id: BucketId) {
 /// The first reason counts, because it is the most exact.
 pub fn set_refusal(reason: impl FnOnce() -> String) {
     update(|request| _ = request.refusal.get_or_insert_with(reason));
+}
+
+pub fn set_partly_refused() {
+    update(|request| request.is_partly_refused = true);
 }
 
 pub(super) fn scope<F: Future>(attribution: Shared, future: F) -> impl Future<Output = F::Output> {

@@ -277,6 +277,7 @@ impl MemoryDisk {
         inode.durable.truncate(len as usize);
         inode.pending.clear();
         inode.lost_by_failed_sync = 0;
+        state.known_use = None;
         true
     }
 
@@ -445,6 +446,7 @@ impl Disk for MemoryDisk {
     fn space(&self) -> io::Result<Space> {
         let mut state = self.state.lock();
         state.begin_operation()?;
+        state.known_use = state.known_use.or_else(|| Some(state.used()));
         Ok(Space { total: state.capacity, available: state.available() })
     }
 

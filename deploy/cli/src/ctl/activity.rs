@@ -1,6 +1,6 @@
 //! Shows the use of a key or a bucket, and why its requests were refused.
 
-use super::report::{Report, fields};
+use super::report::{Report, counted, fields};
 use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use hayloft_common::config::size::human_size;
@@ -13,7 +13,7 @@ pub(super) async fn read(client: &Client, query: &[(&str, &str)]) -> Parsed<Acti
 pub(super) fn last_used(report: &ActivityReport, entry: Option<&ActivityEntry>) -> String {
     match (entry.and_then(|entry| entry.last_used.clone()), &report.since) {
         (Some(at), _) => at,
-        (None, Some(since)) => format!("not since {since}"),
+        (None, Some(since)) => format!("no use recorded (records begin {since})"),
         (None, None) => "no use recorded".to_owned(),
     }
 }
@@ -25,7 +25,7 @@ fn show(report: &ActivityReport, has_callers: bool) -> String {
         ("Last used", last_used(report, Some(&entry))),
         (
             "Last 30 days",
-            format!("{} requests, {received} received, {sent} sent (approximate)", entry.requests),
+            format!("{}, {received} received, {sent} sent (approximate)", counted(entry.requests, "request")),
         ),
     ]);
     let columns = if has_callers { 4 } else { 3 };

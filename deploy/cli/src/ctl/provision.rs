@@ -65,6 +65,9 @@ fn describe(plan: &Plan<'_>, changes: &[Change], kept: &[Change]) -> Vec<String>
     lines.extend(plan.still_versioned().map(|label| {
         format!("The bucket {label} keeps its versioning, because overwrites would destroy data: see `hayloft bucket versioning`.")
     }));
+    lines.extend(plan.keeping_secrets().iter().map(|id| {
+        format!("The key {id} also keeps its secret. If that was ever handed out, declare a new one, or use a new key.")
+    }));
     if !plan.others().is_empty() {
         let mut named: Vec<_> = plan
             .others()
@@ -82,9 +85,15 @@ fn describe(plan: &Plan<'_>, changes: &[Change], kept: &[Change]) -> Vec<String>
 }
 
 pub(super) async fn apply(client: &Client, options: &Apply) -> anyhow::Result<Report> {
-    let nothing = || format!("nothing was changed, because {} cannot be applied", options.file.display());
-    let declared = read(&options.file).with_context(nothing)?;
-    let mut plan = Plan::new(client, &declared).await.with_context(nothing)?;
+    let name = if options.file == Path::new("-") {
+        "the provision file".into()
+    } else {
+        options.file.display().to_string()
+    };
+    let declared =
+        read(&options.file).with_context(|| format!("nothing was changed, because {name} cannot be used"))?;
+    let mut plan = Plan::new(client, &declared).await.context("nothing was changed")?;
+    declared.warnings.iter().for_each(|text| warn(text));
     let (changes, kept): (Vec<_>, Vec<_>) =
         plan.changes.iter().cloned().partition(|change| options.revoke || !change.is_revocation());
     if options.json.is_none() {
@@ -92,15 +101,23 @@ pub(super) async fn apply(client: &Client, options: &Apply) -> anyhow::Result<Re
             outln!("{line}");
         }
     }
+    if let Some(reason) = plan.needs_revocation().filter(|_| !options.revoke) {
+        anyhow::bail!("nothing was changed, because {reason}. If you mean that, add --revoke");
+    }
     for (done, change) in changes.iter().enumerate().filter(|_| !options.dry_run) {
-        let progress = || {
-            format!("{done} of {} changes were made, and repeating the command makes the rest", changes.len())
-        };
-        plan.apply(client, change).await.with_context(progress)?;
+        plan.apply(client, change)
+            .await
+            .with_context(|| format!("only {done} of {} changes were made", changes.len()))?;
     }
     let count = counted(changes.len() as u64, "change");
     let text = match (changes.is_empty(), options.dry_run) {
-        (true, _) => "No changes: the cluster has all that the file declares.\n".to_owned(),
+        (true, _) if kept.is_empty() => {
+            "No changes: the cluster has all that the file declares.\n".to_owned()
+        }
+        (true, _) => format!(
+            "No changes. Kept {} that the file does not declare.\n",
+            counted(kept.len() as u64, "item")
+        ),
         (false, true) => format!("Dry run: {count} to make.\n"),
         (false, false) => format!("Applied {count}.\n"),
     };

@@ -93,6 +93,14 @@ fn resolve(listing: &Listing, declared: &Declarations) -> anyhow::Result<BTreeMa
         );
     }
     let keys: BTreeSet<_> = listing.keys.iter().map(|key| &key.access_key_id).collect();
+    let is_declared = |key: &KeyInfo| declared.items.contains_key(&Item::Key(key.access_key_id.clone()));
+    let undeclared: BTreeMap<_, _> = listing
+        .keys
+        .iter()
+        .filter(|key| !is_declared(key))
+        .map(|key| (&key.name, &key.access_key_id))
+        .collect();
+    let named = |name: &String| undeclared.get(name).copied();
     let (mut ids, mut labels) = (BTreeMap::new(), BTreeMap::new());
     for (item, declaration) in &declared.items {
         let line = declaration.line;
@@ -100,8 +108,16 @@ fn resolve(listing: &Listing, declared: &Declarations) -> anyhow::Result<BTreeMa
             && !keys.contains(key)
             && !declared.items.contains_key(&Item::Key(key.clone()))
         {
+            let advice = named(key)
+                .map_or("Declare it".to_owned(), |id| format!("The key of that name has the ID {id}"));
+            bail!("line {line}: there is no key with the ID {key:?}. {advice}");
+        }
+        if let Item::Key(id) = item
+            && let Some(other) = named(id)
+                .filter(|_| !keys.contains(id) && !declared.items.contains_key(&Item::Name(id.clone())))
+        {
             bail!(
-                "line {line}: there is no key with the ID {key:?}. Declare it, or use the ID that `hayloft key list` shows"
+                "line {line}: the key named {id} has the ID {other}. Use that as `id`, or give this new key another `name`"
             );
         }
         let (label, name) = match item {
@@ -217,7 +233,7 @@ async fn set_of_key(
     match (item, value) {
         (Item::Key(_), _) => match client.post(Endpoint::ImportKey, &[], &import()).await {
             Err(error) if error.is_conflict() => {
-                return Err(anyhow::Error::new(error).context("the ID of a deleted key cannot be used again"));
+                return Err(anyhow::Error::new(error).context("a deleted key had this ID, so choose another"));
             }
             imported => imported,
         },

@@ -2,7 +2,7 @@
 
 use super::file::{Bucket, File, Key, Trust};
 use super::item::{Item, RIGHTS, UNMANAGED, VERSIONING, comparable, secret_digest};
-use super::presets::{anonymous_policy, protection_settings};
+use super::presets::{Anonymous, anonymous_policy, protection_settings};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use hayloft_common::config::Secret;
 use hayloft_common::config::size::{TimeUnit, parse_size, parse_whole};
@@ -32,6 +32,9 @@ pub(crate) struct Declarations {
     pub(super) secrets: BTreeMap<String, Secret>,
     /// The buckets with `versioning = false`.
     pub(super) unversioned: BTreeSet<String>,
+    /// What the file rules out, such as with `create_buckets = false`, and in which line.
+    pub(super) restrictions: BTreeMap<Item, usize>,
+    pub(crate) warnings: Vec<String>,
 }
 
 fn to_json(value: &toml::Value) -> Value {
@@ -119,6 +122,14 @@ impl Reader<'_> {
         Ok(())
     }
 
+    fn restrict<T>(&mut self, item: Item, at: &Spanned<T>) {
+        self.all.restrictions.insert(item, self.file.line(at));
+    }
+
+    fn warn<T>(&mut self, at: &Spanned<T>, text: &str) {
+        self.all.warnings.push(format!("In line {} of the provision file, {text}.", self.file.line(at)));
+    }
+
     fn key(&mut self, entry: &Spanned<Key>) -> anyhow::Result<()> {
         let (file, key) = (self.file, entry.get_ref());
         let id = || key.id.clone();
@@ -149,8 +160,18 @@ impl Reader<'_> {
             })?;
             self.add(Item::Expiry(id()), at.into(), expires, false)?;
         }
-        if key.create_buckets {
-            self.add(Item::CreateBuckets(id()), Value::Null, entry, true)?;
+        match &key.create_buckets {
+            Some(allowed) if *allowed.get_ref() => {
+                self.add(Item::CreateBuckets(id()), Value::Null, allowed, true)?
+            }
+            Some(denied) => self.restrict(Item::CreateBuckets(id()), denied),
+            None => {}
+        }
+        if key.secret().starts_with("${") || key.secret().starts_with("{{") {
+            self.warn(
+                entry,
+                "this secret looks like a placeholder, but is used as it stands. Use `secret_file`",
+            );
         }
         key.trusts.iter().try_for_each(|trust| self.trust(&key.id, trust))
     }
@@ -216,8 +237,13 @@ impl Reader<'_> {
                     "this grant gives nothing: set `read`, `write`, `owner` or `local_aliases`",
                 ));
             }
-            for (right, _) in RIGHTS.into_iter().zip(rights).filter(|(_, is_granted)| *is_granted) {
-                self.add(Item::Right(label.clone(), grant.key.clone(), right), Value::Null, entry, false)?;
+            for (right, is_granted) in RIGHTS.into_iter().zip(rights) {
+                let item = Item::Right(label.clone(), grant.key.clone(), right);
+                if is_granted {
+                    self.add(item, Value::Null, entry, false)?;
+                } else {
+                    self.restrict(item, entry);
+                }
             }
             for alias in &grant.local_aliases {
                 check(alias, file.line(entry))?;
@@ -235,6 +261,17 @@ impl Reader<'_> {
         }
         if let Some(count) = &bucket.max_objects {
             self.add(Item::MaxObjects(label.clone()), json!(count.get_ref()), count, false)?;
+        }
+        if let Some(private) = bucket.anonymous.as_ref().filter(|level| *level.get_ref() == Anonymous::None) {
+            self.restrict(Item::setting(&label, "policy"), private);
+        }
+        if let Some(protect) =
+            bucket.protect.as_ref().filter(|_| !bucket.owner.is_empty() || grants().any(|grant| grant.owner))
+        {
+            self.warn(
+                protect,
+                "an owner of the bucket can remove its protection. Give backup programs only `write`",
+            );
         }
         self.settings(bucket, &label, &names)
     }

@@ -2,9 +2,9 @@
 
 use super::cluster::{Listing, bucket_infos, rights_of};
 use super::item::{RIGHTS, UNMANAGED, VERSIONING, comparable};
-use super::presets::protection_settings;
+use super::presets::{Anonymous, anonymous_policy, protection_settings};
 use crate::client::Client;
-use hayloft_common::config::size::format_size;
+use hayloft_common::config::size::{format_size, human_size, parse_size};
 use hayloft_proto::admin::{BucketInfo, BucketKey, KeyInfo, KeyTrustInfo};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -38,6 +38,12 @@ fn inline(value: &Value) -> String {
         }
         other => other.to_string(),
     }
+}
+
+fn exact_size(bytes: u64) -> String {
+    Some(human_size(bytes))
+        .filter(|text| parse_size(text).is_ok_and(|read| read == bytes))
+        .unwrap_or_else(|| format_size(bytes))
 }
 
 #[derive(Default)]
@@ -78,6 +84,15 @@ impl Writer {
 
     fn policy(&mut self, bucket: &BucketInfo, stored: &Value) {
         let document = comparable("policy", stored);
+        let levels =
+            [("download", Anonymous::Download), ("upload", Anonymous::Upload), ("public", Anonymous::Public)];
+        let is_preset = |level| {
+            bucket.global_aliases.first().and_then(|name| anonymous_policy(name, level)).as_ref()
+                == Some(&document)
+        };
+        if let Some((name, _)) = levels.into_iter().find(|(_, level)| is_preset(*level)) {
+            return self.field("anonymous", name);
+        }
         let mut text = format!("{document:#}");
         if text.len() > MAX_INDENTED {
             text = document.to_string();
@@ -114,7 +129,7 @@ impl Writer {
             let keys = bucket.keys.iter().filter(|key| level(key) == Some(index + 1));
             self.field(right, keys.map(|key| &key.access_key_id).collect::<Vec<_>>());
         }
-        self.field("max_size", bucket.quotas.max_size.map(format_size));
+        self.field("max_size", bucket.quotas.max_size.map(exact_size));
         self.field("max_objects", bucket.quotas.max_objects);
         let days = settings
             .get("lifecycle")

@@ -36,8 +36,7 @@ pub(crate) struct Key {
     secret_file: Option<Spanned<PathBuf>>,
     #[serde(default)]
     generate_secret: bool,
-    #[serde(default)]
-    pub(crate) create_buckets: bool,
+    pub(super) create_buckets: Option<Spanned<bool>>,
     pub(super) expires: Option<Spanned<Value>>,
     #[serde(default, rename = "trust")]
     pub(super) trusts: Vec<Spanned<Trust>>,
@@ -104,7 +103,11 @@ fn unplaced<T>(value: T) -> Spanned<T> {
 impl Key {
     /// A key that may create buckets.
     pub(crate) fn of_variables(id: String, secret: Secret) -> Self {
-        Self { id, secret: Some(secret), create_buckets: true, ..Self::default() }
+        Self { id, secret: Some(secret), create_buckets: Some(unplaced(true)), ..Self::default() }
+    }
+
+    pub(crate) fn creates_buckets(&self) -> bool {
+        self.create_buckets.as_ref().is_some_and(|is_allowed| *is_allowed.get_ref())
     }
 
     /// Without surrounding spaces, like every other secret.

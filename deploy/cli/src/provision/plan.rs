@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::declarations::Declarations;
 use super::item::Item;
+use super::presets::{anonymous_actions, is_protecting};
 use crate::client::Client;
 use anyhow::Context as _;
 use hayloft_common::sha256::Sha256;
@@ -10,6 +11,7 @@ use hayloft_common::terminal::printable;
 use hayloft_proto::admin::TrustRule;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
@@ -23,6 +25,16 @@ pub(crate) struct Change {
 impl Change {
     pub(crate) fn is_revocation(&self) -> bool {
         self.to.is_none()
+    }
+
+    fn is_of_policy(&self) -> bool {
+        matches!(&self.item, Item::Setting(_, name) if name == "policy")
+    }
+
+    pub(crate) fn ends_protection(&self) -> bool {
+        self.is_of_policy()
+            && self.from.as_ref().is_some_and(is_protecting)
+            && !self.to.as_ref().is_some_and(is_protecting)
     }
 
     /// The rules of a new lifecycle setting that delete objects or versions, by ID or number.
@@ -64,7 +76,7 @@ impl Change {
         };
         let [from, to] = [&self.from, &self.to]
             .map(|value| value.as_ref().filter(|_| !matches!(self.item, Item::Secret(_))));
-        json!({"action": action, "item": self.item.to_string(), "from": from, "to": to, "deletesData": !self.deleting_rules().is_empty()})
+        json!({"action": action, "item": self.item.to_string(), "from": from, "to": to, "endsProtection": self.ends_protection(), "deletesData": !self.deleting_rules().is_empty()})
     }
 }
 
@@ -82,6 +94,9 @@ impl std::fmt::Display for Change {
             }
             (Some(value), None) | (None, Some(value)) => write!(f, ": {}", printable(&value))?,
             (None, None) => {}
+        }
+        if self.ends_protection() {
+            write!(f, "\n    ENDS PROTECTION: keys that can write will be able to destroy versions")?;
         }
         self.deleting_rules()
             .iter()
@@ -131,6 +146,35 @@ impl<'a> Plan<'a> {
             line: None,
         }));
         Ok(Self { declared, cluster, changes })
+    }
+
+    /// Why the file cannot be met without revoking something, if that is so.
+    pub(crate) fn needs_revocation(&self) -> Option<String> {
+        self.changes.iter().find_map(|change| {
+            if let Some(line) = change.line {
+                return change
+                    .ends_protection()
+                    .then(|| format!("line {line} would end the protection of the {}", change.item.owner()));
+            }
+            let is_open = |policy: &Value| !anonymous_actions(policy).is_empty();
+            let line = self
+                .declared
+                .restrictions
+                .get(&change.item)
+                .filter(|_| !change.is_of_policy() || change.from.as_ref().is_some_and(is_open))?;
+            Some(format!("line {line} rules out what the cluster has ({})", change.item))
+        })
+    }
+
+    /// The existing keys that get a trust, and whose secret the file does not replace.
+    pub(crate) fn keeping_secrets(&self) -> BTreeSet<&String> {
+        let trusting = self.changes.iter().filter(|change| change.from.is_none()).filter_map(|change| {
+            match &change.item {
+                Item::Trust(id, _) if self.cluster.items.contains_key(&change.item.owner()) => Some(id),
+                _ => None,
+            }
+        });
+        trusting.filter(|id| !self.declared.secrets.contains_key(*id)).collect()
     }
 
     /// The keys and buckets that the file does not declare.

@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The access level of anonymous requests. The names are those of `mc anonymous set`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -34,6 +35,28 @@ pub(crate) fn anonymous_policy(bucket: &str, anonymous: Anonymous) -> Option<Val
     Some(
         json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": resources}]}),
     )
+}
+
+/// The actions that a policy's statements allow to everyone, whatever their conditions.
+pub(crate) fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
+    fn as_list(value: &Value) -> &[Value] {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    }
+    let is_everyone =
+        |principal: &Value| principal == "*" || as_list(&principal["AWS"]).iter().any(|entry| entry == "*");
+    let statements = as_list(&policy["Statement"]).iter();
+    statements
+        .filter(|statement| statement["Effect"] == "Allow" && is_everyone(&statement["Principal"]))
+        .flat_map(|statement| as_list(&statement["Action"]))
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+/// Whether a policy has the statement of [`protection_settings`] that keeps versions from being deleted.
+pub(super) fn is_protecting(policy: &Value) -> bool {
+    policy["Statement"]
+        .as_array()
+        .is_some_and(|all| all.iter().any(|statement| statement["Sid"] == "HayloftProtect"))
 }
 
 /// The settings under which any change by the bucket's keys can be undone for `days` days.

@@ -93,7 +93,7 @@ impl Declared {
                 declared.keys.iter().any(|other| other.id == key.id && other.secret() != key.secret());
             ensure!(
                 !is_contradicted,
-                "the key {} is declared twice, with different secrets: remove one",
+                "the key {} is declared twice, with different secrets: remove one from the provision file or the variables",
                 key.id
             );
         }
@@ -105,7 +105,9 @@ impl Declared {
             File::parse(&hayloft_common::text::read_file(path)?, path.parent().unwrap_or(path), read_secret)?;
         // The file may grant rights to the key of the variables.
         let own_keys = file.keys.len();
-        file.keys.extend(key_from_environment()?.map(|key| Spanned::new(0..0, key)));
+        let further =
+            key_from_environment()?.filter(|key| file.keys.iter().all(|own| own.get_ref().id != key.id));
+        file.keys.extend(further.map(|key| Spanned::new(0..0, key)));
         let rules = file.has_rules().then(|| Declarations::of(&file)).transpose()?;
         file.keys.truncate(own_keys);
         let exposure = check_private(path).err().filter(|_| file.has_secret).map(|error| format!("{error}."));

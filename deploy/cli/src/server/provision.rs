@@ -3,7 +3,7 @@
 use super::applied::Applied;
 use super::declared::Declared;
 use crate::client::{Client, ClientError, none_if_not_found};
-use crate::provision::presets::anonymous_policy;
+use crate::provision::presets::{anonymous_actions, anonymous_policy};
 use crate::provision::{Bucket, Key};
 use anyhow::Context as _;
 use hayloft_common::errln;
@@ -83,7 +83,7 @@ impl Provisioner<'_> {
             )),
         }
         applied.keys.insert(id.clone(), digest);
-        if key.create_buckets {
+        if key.creates_buckets() {
             let right = [id, "create", ""].map(str::to_owned);
             if !info.permissions.create_bucket {
                 let settings = KeySettings {
@@ -230,19 +230,4 @@ async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, Clien
         Err(error) if error.is_conflict() => client.bucket_named(name).await,
         created => created.inspect(|_| errln!("Created the bucket {name}.")),
     }
-}
-
-/// The actions that a policy's statements allow to everyone, whatever their conditions.
-fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
-    fn as_list(value: &Value) -> &[Value] {
-        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
-    }
-    let is_everyone =
-        |principal: &Value| principal == "*" || as_list(&principal["AWS"]).iter().any(|entry| entry == "*");
-    let statements = as_list(&policy["Statement"]).iter();
-    statements
-        .filter(|statement| statement["Effect"] == "Allow" && is_everyone(&statement["Principal"]))
-        .flat_map(|statement| as_list(&statement["Action"]))
-        .filter_map(Value::as_str)
-        .collect()
 }

@@ -24,7 +24,8 @@ impl Rules<'_> {
 
     /// Returns the new record, and warnings. A declaration that is refused is tried again at the next start.
     pub(super) async fn apply(&self) -> anyhow::Result<(BTreeSet<String>, Vec<String>)> {
-        let (mut record, mut warnings): (BTreeSet<_>, _) = (self.declared.digests().collect(), Vec::new());
+        let (mut record, mut warnings): (BTreeSet<_>, _) =
+            (self.declared.digests().collect(), self.declared.warnings.clone());
         let mut plan = match Plan::new(self.client, self.declared).await {
             Err(error) if !error.is::<ClientError>() => {
                 let warning =
@@ -42,6 +43,14 @@ impl Rules<'_> {
             if !self.is_due(&change.item, &digest) {
                 warnings.push(format!(
                     "The {} differs from the provision file, which has not changed it. Update the file, or run `hayloft apply`.",
+                    change.item
+                ));
+                continue;
+            }
+            if change.ends_protection() {
+                record.remove(&digest);
+                warnings.push(format!(
+                    "The {} is not applied, because it would end the bucket's protection. Declare `protect`, or run `hayloft apply --revoke`.",
                     change.item
                 ));
                 continue;

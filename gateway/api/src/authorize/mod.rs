@@ -139,8 +139,12 @@ pub async fn authorize_in(
 ) -> Result<Permit, NotAuthorized> {
     // Yield, so that a batch does not starve other requests.
     tokio::task::consume_budget().await;
-    let decision = decide(gateway, admitted.0.clone(), &request).await?;
-    Ok(Permit { request, decision, issued: Instant::now() })
+    let decision = decide(gateway, admitted.0.clone(), &request).await;
+    if let Err(NotAuthorized::Denied { action, .. }) = &decision {
+        request.note_refusal(*action, admitted.0.permissions);
+        attribution::set_partly_refused();
+    }
+    Ok(Permit { request, decision: decision?, issued: Instant::now() })
 }
 
 /// Authorizes ListBuckets or CreateBucket. No bucket policy applies: only a session policy can deny them.
@@ -454,6 +458,7 @@ impl Permit {
 
     /// The denial of this request, for results that the caller must not see.
     pub fn denied(&self) -> NotAuthorized {
+        self.request.note_refusal(self.request.action, self.access().permissions);
         self.request.denied(self.request.action)
     }
 

@@ -241,8 +241,14 @@ impl Api for S3 {
 
     fn error_response(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
         access_log::annotate(|request| request.result = Some(error.code.name()));
-        if [403, 507].contains(&error.code.status()) {
-            attribution::set_refusal(|| error.message.clone());
+        // Messages with figures would each count as another reason.
+        match error.code {
+            Code::QuotaExceeded => attribution::set_refusal(|| "the bucket's quota is reached".to_owned()),
+            Code::InsufficientStorage => {
+                attribution::set_refusal(|| "the cluster has no free space".to_owned())
+            }
+            code if code.status() == 403 => attribution::set_refusal(|| error.message.clone()),
+            _ => {}
         }
         error.response(context)
     }

@@ -102,7 +102,7 @@ pub(super) async fn verify(
     let mut trusts = gateway.control.trusts(Freshness::Reported).await?;
     trusts.retain(|trust| token.claims["iss"].as_str().is_some_and(|issuer| trust.rule.has_issuer(issuer)));
     if trusts.is_empty() {
-        return Err(invalid("no access key trusts its issuer"));
+        return Err(invalid(format_args!("no access key trusts its issuer, {}", token.claims["iss"])));
     }
     let (role, keys) = (role_of(form), gateway.control.key_listing(Freshness::Reported).await?);
     // An ID takes precedence over another key's name.
@@ -119,12 +119,22 @@ pub(super) async fn verify(
             claim_values(&token.claims, "aud").any(|audience| audience == trust.rule.audience)
         });
         if trusts.is_empty() {
-            return Err(invalid("it has another audience than the trusts of its issuer"));
+            // The token is not verified yet, so its text stays out of the key's refusals.
+            attribution::set_refusal(|| "the web identity token has another audience".to_owned());
+            return Err(invalid(format_args!(
+                "no trust of its issuer has its audience, {}",
+                token.claims["aud"]
+            )));
         }
         let subject = check_claims(&token.claims, now_secs)?;
+        let is_wanted = |trust: &Arc<KeyTrust>| is_requested(trust) && trust.rule.admits(&token.claims);
+        // The others only decide which error a token gets that none admits. Their keys must not hide why a wanted trust fails.
+        if trusts.iter().any(is_wanted) {
+            trusts.retain(is_wanted);
+        }
         let mut trusts = verified(issuers, trusts, &token).await?;
         access_log::annotate(|request| request.subject = Some(subject.to_owned()));
-        trusts.retain(|trust| is_requested(trust) && trust.rule.admits(&token.claims));
+        trusts.retain(is_wanted);
         if trusts.iter().any(|trust| trust.key != trusts[0].key) {
             let text = "Several access keys trust this identity. Give the ID of one: RoleArn=arn:aws:iam::000000000000:role/ID.";
             return Err(S3Error::new(Code::ValidationError, text));

@@ -78,6 +78,8 @@ pub(super) struct State {
     pub(super) syncs: u64,
     pub(super) cached_files: u64,
     pub(super) evicted_bytes: u64,
+    /// The bytes in use at the last query of the free space, until a file changes. An idle node asks every few seconds.
+    pub(super) known_use: Option<u64>,
 }
 
 /// The splitmix64 generator, which is small and gives the same sequence on every platform.
@@ -154,7 +156,7 @@ impl State {
         if self.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
         }
-        self.mutations += 1;
+        (self.mutations, self.known_use) = (self.mutations + 1, None);
         Ok(())
     }
 
@@ -173,9 +175,13 @@ impl State {
     }
 
     pub(super) fn available(&self) -> u64 {
-        let linked: u64 = self.sizes().filter_map(|(id, _)| self.snapshot.get(&id)).sum();
-        let kept = self.snapshot.values().sum::<u64>() - linked;
-        self.capacity.saturating_sub(self.used() + self.other_bytes + kept)
+        let kept = if self.snapshot.is_empty() {
+            0
+        } else {
+            self.snapshot.values().sum::<u64>()
+                - self.sizes().filter_map(|(id, _)| self.snapshot.get(&id)).sum::<u64>()
+        };
+        self.capacity.saturating_sub(self.known_use.unwrap_or_else(|| self.used()) + self.other_bytes + kept)
     }
 
     /// The size of each file that has a directory entry.
@@ -200,6 +206,7 @@ impl State {
 
     /// Frees inodes that have no directory entry and no open handle.
     pub(super) fn free_unused_inodes(&mut self) {
+        self.known_use = None;
         let entries = self.current.values().chain(self.durable.values());
         let linked: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
         self.inodes.retain(|id, inode| linked.contains(id) || Arc::strong_count(&inode.open) > 1);
