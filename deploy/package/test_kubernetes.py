@@ -140,7 +140,11 @@ def test_clients_need_only_a_service_accounts_token(recovery_key: str, tmp_path:
 
     (tmp_path / "token").write_text(run("kubectl", "create", "token", "web", "--audience=hayloft"))
     for key in ("web", "given"):
-        variables = [f"HOME={tmp_path}", f"AWS_ENDPOINT_URL={endpoint()}", "AWS_REGION=hayloft"]
+        variables = [
+            f"HOME={tmp_path}",
+            "AWS_REGION=hayloft",
+            *(f"AWS_ENDPOINT_URL{to}={endpoint()}" for to in ("", "_STS")),
+        ]
         variables += [f"AWS_ROLE_ARN=arn:aws:iam::000000000000:role/{key}", f"AWS_WEB_IDENTITY_TOKEN_FILE={tmp_path}/token"]
         for command in [
             [sys.executable, "-c", f"import boto3; boto3.client('s3').put_object(Bucket='shop', Key='{key}/boto3')"],

@@ -110,7 +110,7 @@ async fn add(client: &Client, options: &Add) -> anyhow::Result<Report> {
         AddKeyTrust { access_key_id: key.access_key_id.clone(), rule, allow_wide: options.allow_wide };
     let (json, trust): (_, KeyTrustInfo) = client.post_as(Endpoint::AddKeyTrust, &[], &request).await?;
     let text = format!(
-        "Key {} trusts {}.\nGive its clients the S3 address as AWS_ENDPOINT_URL, their token in AWS_WEB_IDENTITY_TOKEN_FILE, and:\n\n  \
+        "Key {} trusts {}.\nGive its clients the S3 address as AWS_ENDPOINT_URL and AWS_ENDPOINT_URL_STS, their token in\nAWS_WEB_IDENTITY_TOKEN_FILE, and:\n\n  \
          AWS_ROLE_ARN=arn:aws:iam::{ACCOUNT}:role/{}\n",
         key_label(&key),
         printable(&trust.rule.describe()),
