@@ -241,8 +241,7 @@ pub async fn start_wrapped(
         recovery.discard();
     }
     checkpoint::replay(&node, recovery).await?;
-    let background =
-        activity::start(Background::new(node.clone(), parts.settings, parts.snapshots, mirror)).await;
+    let background = activity::start(Background::new(node.clone(), parts.settings, parts.snapshots, mirror));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
     let mut server = server::serve(env.clone(), listener, local, secure, member, wrap(service), parts.rpc);

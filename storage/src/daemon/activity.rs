@@ -10,8 +10,8 @@ const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_UNSAVED: Duration = Duration::from_hours(12);
 
 /// Loads the counts before any gateway can report, and saves them from then on.
-pub(super) async fn start(background: Background) -> Arc<Background> {
-    match background.node.rows.blocking(|rows| Ok(Ledger::load(&*rows.engine)?)).await {
+pub(super) fn start(background: Background) -> Arc<Background> {
+    match Ledger::load(&*background.node.rows.engine) {
         Ok(ledger) => *background.activity.lock() = ledger,
         Err(error) => tracing::warn!(%error, "the counts of keys and buckets start over"),
     }
