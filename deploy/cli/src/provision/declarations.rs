@@ -162,7 +162,7 @@ impl Reader<'_> {
         }
         match &key.create_buckets {
             Some(allowed) if *allowed.get_ref() => {
-                self.add(Item::CreateBuckets(id()), Value::Null, allowed, true)?
+                self.add(Item::CreateBuckets(id()), Value::Null, allowed, true)?;
             }
             Some(denied) => self.restrict(Item::CreateBuckets(id()), denied),
             None => {}

@@ -245,7 +245,7 @@ impl Api for S3 {
         match error.code {
             Code::QuotaExceeded => attribution::set_refusal(|| "the bucket's quota is reached".to_owned()),
             Code::InsufficientStorage => {
-                attribution::set_refusal(|| "the cluster has no free space".to_owned())
+                attribution::set_refusal(|| "the cluster has no free space".to_owned());
             }
             code if code.status() == 403 => attribution::set_refusal(|| error.message.clone()),
             _ => {}
