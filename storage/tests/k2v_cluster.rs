@@ -283,6 +283,8 @@ async fn range_polls_return_each_change_and_markers_survive_crashes() {
     let k2v = clients(&cluster).await;
     let range = KeyRange::new(Some("a"), None, None, false).unwrap();
     k2v[0].insert(BUCKET, vec![fresh("p", "a1", "1"), fresh("p", "b1", "1")]).await.unwrap();
+    // A replica that gets the item only after the first poll may report it again.
+    cluster.until_all("all replicas have the items", |node| rows(node, TableId::K2vItem) == (2, 2)).await;
     let first = k2v[1].poll_range(BUCKET, "p", range.clone(), None, LONG, false).await.unwrap().unwrap();
     assert_eq!(first.items.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), ["a1"]);
     let poll = async |k2v: &Arc<K2v>, marker: &Marker, timeout| {
