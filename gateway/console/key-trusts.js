@@ -21,7 +21,7 @@ function addTrust(accessKeyId, reload) {
       type: "area",
       hint: "A JSON Web Key Set, if gateways cannot reach the issuer.",
     },
-    { name: "allowWide", label: "Allow a trust that can include strangers", type: "checkbox" },
+    { name: "allowWide", label: "Allow a trust that can include third parties", type: "checkbox" },
   ];
   ask({ title: "Trust an identity", fields, action: "Add trust" }, async (values) => {
     const [issuer = "", audience = "", subject, group, jwks] = fields.map(

@@ -124,7 +124,7 @@ def test_a_session_has_its_keys_rights_on_every_gateway_until_its_trust_is_remov
 
 def test_each_bad_token_gets_its_error(app: Application) -> None:
     app.trust()
-    stranger = Provider()
+    untrusted = Provider()
     for code, token in [
         ("ExpiredTokenException", app.token(exp=int(time.time()) - 5)),
         ("InvalidIdentityToken", app.token(exp=None)),
@@ -132,9 +132,9 @@ def test_each_bad_token_gets_its_error(app: Application) -> None:
         ("InvalidIdentityToken", app.token(SigningKey("none"))),
         ("InvalidIdentityToken", app.token(SigningKey("HS256", KEY.key_id))),
         ("InvalidIdentityToken", app.token(SigningKey(key_id=KEY.key_id))),
-        ("InvalidIdentityToken", app.token(SigningKey(header={"jku": f"{stranger.url}/keys"}), sub="other")),
+        ("InvalidIdentityToken", app.token(SigningKey(header={"jku": f"{untrusted.url}/keys"}), sub="other")),
         ("InvalidIdentityToken", app.token(aud=["wiki"])),
-        ("InvalidIdentityToken", app.token(iss=stranger.issuer)),
+        ("InvalidIdentityToken", app.token(iss=untrusted.issuer)),
         ("InvalidIdentityToken", "not a token"),
         ("AccessDenied", app.token(sub=SUBJECT + "2")),
         ("ValidationError", app.token(padding="x" * 20_000)),
@@ -142,8 +142,8 @@ def test_each_bad_token_gets_its_error(app: Application) -> None:
     ]:
         assert app.assume(token) == code, token[:200]
     assert app.assume(app.token(), RoleArn=f"arn:aws:iam::0:role/{app.cluster.s3['access_key']}") == "AccessDenied"
-    assert stranger.reads == 0
-    stranger.shutdown()
+    assert untrusted.reads == 0
+    untrusted.shutdown()
     (entry,) = app.cluster.ctl("key", "info", app.name)["activity"]["entries"]
     assert entry["lastUsed"] is None and any(SUBJECT + "2" in refusal["reason"] for refusal in entry["refusals"])
 

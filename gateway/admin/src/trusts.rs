@@ -37,7 +37,7 @@ impl Admin {
         }
         if rule.is_wide() && !allow_wide {
             let text = format!(
-                "nothing was changed, because {} can include strangers. Name the owner before any `*`, as in repo:OWNER/*, or confirm the \
+                "nothing was changed, because {} can include third parties. Name the owner before any `*`, as in repo:OWNER/*, or confirm the \
                  wide trust (--allow-wide)",
                 rule.describe()
             );

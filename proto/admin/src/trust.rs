@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct AddKeyTrust {
     pub access_key_id: String,
     pub rule: TrustRule,
-    /// Accept a rule that can match strangers, such as every repository of a shared issuer.
+    /// Accept a rule that can match third parties, such as every repository of a shared issuer.
     #[serde(default)]
     pub allow_wide: bool,
 }
@@ -23,7 +23,7 @@ pub struct KeyTrustInfo {
     pub id: BucketId,
     pub access_key_id: String,
     pub rule: TrustRule,
-    /// The rule can match strangers.
+    /// The rule can match third parties.
     pub is_wide: bool,
     /// From AddKeyTrust: why the gateway cannot fetch the issuer's keys now.
     #[serde(default, skip_serializing_if = "Option::is_none")]

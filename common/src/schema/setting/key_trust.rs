@@ -150,7 +150,7 @@ impl TrustRule {
         }
     }
 
-    /// Whether the rule can match strangers: its wildcard does not come after the name of an owner, or everyone is in its group.
+    /// Whether the rule can match third parties: its wildcard does not come after the name of an owner, or everyone is in its group.
     pub fn is_wide(&self) -> bool {
         let names_owner = |fixed: &str| {
             let owner = |(prefix, end): &(&str, char)| Some(fixed.strip_prefix(prefix)?.split_once(*end)?.0);

@@ -56,7 +56,7 @@ pub struct Add {
     /// PEM file with the issuer's private CA; - is standard input
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Confirm a trust that can include strangers, such as every repository of a shared issuer
+    /// Confirm a trust that can include third parties, such as every repository of a shared issuer
     #[arg(long)]
     allow_wide: bool,
 }

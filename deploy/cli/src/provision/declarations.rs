@@ -193,7 +193,7 @@ impl Reader<'_> {
         if rule.is_wide() && !trust.allow_wide {
             let advice = "Name the owner before any `*`, as in repo:OWNER/*, or set `allow_wide = true`";
             return Err(
-                file.error(entry, format_args!("{} can include strangers. {advice}", rule.describe()))
+                file.error(entry, format_args!("{} can include third parties. {advice}", rule.describe()))
             );
         }
         self.add(Item::Trust(key.to_owned(), rule.id(key)), json!(rule), entry, false)
