@@ -37,6 +37,15 @@ def later(work, *args, **kwargs):
     return join
 
 
+def assert_bad_request(answer, code):
+    assert (answer.status, answer.code) == (400, code)
+    assert answer.json["region"] == "hayloft" and answer.json["path"].startswith("/") and answer.json["message"]
+
+
+def partition_keys(k2v):
+    return [entry["pk"] for entry in k2v.index().json["partitionKeys"]]
+
+
 # ---- Common rules ----
 
 
@@ -87,6 +96,14 @@ def test_keys_are_any_text_up_to_their_limit_and_sorted_by_bytes(k2v):
     assert [entry["pk"] for entry in index] == sorted([*keys, "all"], key=str.encode)
     for pk, sk in [("k" * 1025, "s"), ("p", "k" * 1025), ("é" * 513, "s")]:
         assert k2v.put(pk, sk, b"x").code == "KeyTooLongError"
+
+
+def test_empty_values_are_kept_under_empty_and_odd_keys(k2v):
+    for pk, sk in [("", ""), ("a/b 🦀", "\x00&"), ("p", "")]:
+        assert k2v.put(pk, sk, b"").status == 204
+        answer = k2v.get(pk, sk, RAW)
+        assert (answer.status, answer.body) == (200, b""), (pk, sk)
+    wait_for(lambda: partition_keys(k2v) == ["", "a/b 🦀", "p"])
 
 
 def test_values_up_to_a_mebibyte_are_kept(k2v):
@@ -158,15 +175,16 @@ def test_a_write_supersedes_what_its_token_covers_and_nothing_else(k2v):
 
 def test_a_deletion_needs_a_token_that_is_whole(k2v):
     k2v.put("p", "s", b"one")
-    without = k2v.delete("p", "s")
-    assert (without.status, without.code) == (400, "InvalidRequest")
+    assert_bad_request(k2v.delete("p", "s"), "InvalidRequest")
+    # A token with an empty causal context is refused like a missing one.
+    assert_bad_request(k2v.delete("p", "s", "AAAAAAAAAAA"), "InvalidRequest")
     token = k2v.get("p", "s").token
     assert "=" not in token
     raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
     damaged = base64.urlsafe_b64encode(bytes([raw[0] ^ 1]) + raw[1:]).decode().rstrip("=")
-    for bad in [damaged, "x", token + "AAAA"]:
+    for bad in [damaged, "x", "!", "AAA", token + "AAAA"]:
         for answer in [k2v.delete("p", "s", bad), k2v.put("p", "s", b"x", bad), k2v.poll("p", "s", bad, 0)]:
-            assert (answer.status, answer.code) == (400, "InvalidCausalityToken")
+            assert_bad_request(answer, "InvalidCausalityToken")
     assert k2v.values("p", "s") == [b"one"]
     assert k2v.delete("p", "s", token).status == 204
     # Written over a deletion that was seen: the deletion is superseded.
@@ -197,13 +215,16 @@ def test_batches_insert_delete_and_search(k2v):
         ({"reverse": True}, ["c", "bb", "ba", "b"], None),
         ({"reverse": True, "limit": 2}, ["c", "bb"], "ba"),
         ({"reverse": True, "start": "bb", "end": "b"}, ["bb", "ba"], None),
+        ({"reverse": True, "prefix": "b"}, ["bb", "ba", "b"], None),
         ({"reverse": True, "prefix": "b", "limit": 1}, ["bb"], "ba"),
         ({"reverse": True, "start": "b", "end": "c"}, [], None),
+        ({"start": "c", "end": "b"}, [], None),
         ({"conflictsOnly": True}, ["c"], None),
         ({"start": "bb", "singleItem": True}, ["bb"], None),
         ({"start": "zz", "singleItem": True}, [], None),
         ({"start": "a", "singleItem": True}, [], None),
         ({"start": "a", "singleItem": True, "tombstones": True}, ["a"], None),
+        ({"start": "b", "singleItem": True, "conflictsOnly": True}, [], None),
     ]
     searches = [{"partitionKey": "p", **search} for search, _, _ in cases]
     found = k2v.search(searches).json
@@ -232,14 +253,17 @@ def test_batches_insert_delete_and_search(k2v):
     assert k2v.values("p", "c") == [None], "all values that were read are deleted"
     assert k2v.search([{"partitionKey": "p"}]).json[0]["items"] == []
     assert k2v.get("q", "x", RAW).body == b"x"
+    assert [d["deletedItems"] for d in k2v.delete_batch([ranges[2], {"partitionKey": "q"}]).json] == [0, 1]
+    wait_for(lambda: partition_keys(k2v) == [])
 
 
 def test_batches_that_make_no_sense_are_refused(k2v):
-    for searches in [{}, [{}], [{"partitionKey": "p", "limit": 0}], [{"partitionKey": "p", "singleItem": True}], [{"partitionKey": "p", "unknown": 1}]]:
+    options = [{"limit": 0}, {"limit": -1}, {"singleItem": True}, {"singleItem": True, "start": "a", "limit": 2}, {"unknown": 1}]
+    for searches in [{}, {"partitionKey": "p"}, [{}], [{"start": "a"}], *([{"partitionKey": "p", **bad}] for bad in options)]:
         assert k2v.search(searches).status == 400, searches
     for items in [[{"pk": "p", "sk": "s", "ct": None}], [{"pk": "p", "sk": "s", "ct": "x", "v": None}], [{"pk": "p", "sk": "s", "ct": None, "v": "%"}], "x"]:
         assert k2v.insert_batch(items).status == 400, items
-    assert k2v.delete_batch([{"partitionKey": "p", "limit": 3}]).status == 400
+    assert_bad_request(k2v.delete_batch([{"partitionKey": "p", "limit": 3}]), "InvalidRequest")
     assert k2v.send("POST", f"/{k2v.bucket}", body=b"\xff").status == 400
     assert k2v.insert_batch([]).status == 204 and k2v.search([]).json == [] and k2v.delete_batch([]).json == []
 
@@ -254,7 +278,7 @@ def test_a_thousand_items_over_ten_partition_keys_in_one_batch(k2v):
     assert [page["items"][0]["v"] for page in found] == [[item["v"]] for item in items]
 
 
-def test_the_index_counts_and_pages(k2v):
+def test_the_index_counts_and_pages(s3, k2v):
     def insert(pk, sk, value):
         assert k2v.put(pk, sk, value).status == 204
 
@@ -286,11 +310,15 @@ def test_the_index_counts_and_pages(k2v):
         assert (page["nextStart"], page["more"]) == (after, after is not None), query
         assert page["limit"] == (int(query["limit"]) if "limit" in query else None)
     k2v.delete_batch([{"partitionKey": "a"}])
-    while (left := [entry["pk"] for entry in k2v.index().json["partitionKeys"]]) != ["b", "ba"] and time.time() < end:
+    while (left := partition_keys(k2v)) != ["b", "ba"] and time.time() < end:
         time.sleep(0.2)
     assert left == ["b", "ba"]
-    for bad in [{"limit": "0"}, {"limit": "x"}, {"reverse": "yes"}]:
-        assert k2v.index(**bad).status == 400
+    for bad in [{"limit": "0"}, {"limit": "x"}, {"reverse": "yes"}, {"reverse": "1"}]:
+        assert_bad_request(k2v.index(**bad), "InvalidRequest")
+    with pytest.raises(s3.exceptions.ClientError, match="BucketNotEmpty.*not empty"):
+        s3.delete_bucket(Bucket=k2v.bucket)
+    assert k2v.delete_batch([{"partitionKey": "b"}, {"partitionKey": "ba"}]).status == 200
+    s3.delete_bucket(Bucket=k2v.bucket)
 
 
 # ---- Polls ----
@@ -300,7 +328,8 @@ def test_a_poll_of_an_item_brings_what_is_newer_than_its_token(cluster, k2v):
     other = K2V(cluster, k2v.bucket, gateway=1)
     k2v.put("p", "s", b"one")
     first = k2v.get("p", "s").token
-    assert k2v.poll("p", "s", first, 0).status == 304
+    unchanged = k2v.poll("p", "s", first, 0)
+    assert (unchanged.status, unchanged.body) == (304, b"")
     waiting = later(k2v.poll, "p", "s", first, 30, RAW)
     wait_for(lambda: waiting_polls(cluster) == 1)
     assert not waiting.done()
@@ -314,7 +343,8 @@ def test_a_poll_of_an_item_brings_what_is_newer_than_its_token(cluster, k2v):
     began = time.time()
     assert k2v.poll("p", "s", k2v.get("p", "s").token, 1).status == 304
     assert time.time() - began >= 1
-    assert k2v.poll("p", "s", first, "x").status == 400
+    for timeout in ["x", "-1", "1.5"]:
+        assert k2v.poll("p", "s", first, timeout).status == 400, timeout
     assert k2v.poll("p", "s", first, 30, "text/html").status == 406
 
 
@@ -323,6 +353,7 @@ def test_a_poll_of_a_range_brings_all_then_what_changes(cluster, k2v):
     empty = k2v.poll_range("p", {})
     assert empty.status == 200 and empty.json["items"] == []
     marker = empty.json["seenMarker"]
+    assert k2v.poll_range("p", {"seenMarker": marker, "timeout": 0}, "SEARCH").status == 304
     waiting = later(k2v.poll_range, "p", {"seenMarker": marker, "timeout": 30}, "SEARCH")
     wait_for(lambda: waiting_polls(cluster) == 1)
     assert not waiting.done()
@@ -331,14 +362,20 @@ def test_a_poll_of_a_range_brings_all_then_what_changes(cluster, k2v):
     woken = waiting().json
     assert [(i["sk"], i["v"]) for i in woken["items"]] == [("b", [b64("news")])]
     assert woken["items"][0]["ct"] == k2v.get("p", "b").token
+    assert k2v.poll_range("p", {"seenMarker": woken["seenMarker"], "timeout": 0}).status == 304
+    # The first marker still returns the change, also for a subrange.
+    assert [i["sk"] for i in k2v.poll_range("p", {"seenMarker": marker, "prefix": "b"}).json["items"]] == ["b"]
     # The marker serves at another gateway, and for a part of the range.
     other.put("p", "c", b"more")
     again = other.poll_range("p", {"seenMarker": woken["seenMarker"], "prefix": "c", "timeout": 30}).json
     assert [i["sk"] for i in again["items"]] == ["c"]
     assert k2v.poll_range("p", {"seenMarker": again["seenMarker"], "prefix": "c", "timeout": 1}).status == 304
     assert k2v.poll_range("p", {"seenMarker": again["seenMarker"]}).code == "InvalidMarker", "beyond its range"
-    assert k2v.poll_range("q", {"seenMarker": marker}).code == "InvalidMarker"
-    assert k2v.poll_range("p", {"seenMarker": "nonsense"}).code == "InvalidMarker"
+    subrange = k2v.poll_range("p", {"prefix": "b"}, "SEARCH").json["seenMarker"]
+    for pk, bad in [("p", subrange), ("q", marker), ("p", "nonsense")]:
+        assert_bad_request(k2v.poll_range(pk, {"seenMarker": bad}), "InvalidMarker")
+    for bad in [{"timeout": "x"}, {"limit": 3}, {"start": "b", "end": "a"}]:
+        assert k2v.poll_range("p", bad).status == 400, bad
     # Without a marker: all of it, what is deleted too.
     k2v.delete("p", "b", k2v.get("p", "b").token)
     everything = k2v.poll_range("p", {}).json["items"]

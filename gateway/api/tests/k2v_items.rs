@@ -1,4 +1,6 @@
-//! K2V over HTTP: the response to each call, boundary values of every limit, and valid and invalid signatures.
+//! K2V over HTTP: response formats, boundary values of every limit, and valid and invalid signatures.
+//!
+//! `loadtest/acceptance/test_k2v.py` tests keys, tokens, searches, the index and poll results on a real cluster.
 
 use crate::s3_support::{Answer, Client, TestRequest, World, ask, json_of, k2v_world};
 use base64::Engine as _;
@@ -88,41 +90,6 @@ async fn the_accept_header_selects_the_response_format() {
 }
 
 #[tokio::test]
-async fn empty_and_odd_keys_and_values_are_kept() {
-    let c = &world().await.client;
-    for target in
-        ["/bucket/?sort_key=", "/bucket/a%2Fb%20%F0%9F%A6%80?sort_key=%00%26", "/bucket/p?sort_key="]
-    {
-        c.send(put(target, b"", "")).await.expect(204);
-        let back = c.send(accepting(target, "application/octet-stream")).await.expect(200);
-        assert!(back.body.is_empty(), "{target}");
-    }
-    let index = json_of(&c.send(ask("GET", "/bucket")).await.expect(200));
-    let keys: Vec<_> = index["partitionKeys"].as_array().unwrap().iter().map(|e| e["pk"].clone()).collect();
-    assert_eq!(keys, [json!(""), json!("a/b 🦀"), json!("p")]);
-}
-
-#[tokio::test]
-async fn tokens_are_needed_for_deletions_and_checked() {
-    let c = &world().await.client;
-    let at = "/bucket/p?sort_key=s";
-    c.send(put(at, b"v", "")).await.expect(204);
-    refused(&c.send(ask("DELETE", at)).await, 400, "InvalidRequest");
-    let mut damaged = token(c, at).await.into_bytes();
-    damaged[3] = if damaged[3] == b'A' { b'B' } else { b'A' };
-    let damaged = String::from_utf8(damaged).unwrap();
-    for bad in [damaged.as_str(), "!", "AAA"] {
-        refused(&c.send(ask("DELETE", at).header(TOKEN, bad)).await, 400, "InvalidCausalityToken");
-        refused(&c.send(put(at, b"x", bad)).await, 400, "InvalidCausalityToken");
-    }
-    let poll = format!("{at}&causality_token={damaged}");
-    refused(&c.send(ask("GET", &poll)).await, 400, "InvalidCausalityToken");
-    // A token with an empty causal context is refused like a missing one.
-    refused(&c.send(ask("DELETE", at).header(TOKEN, "AAAAAAAAAAA")).await, 400, "InvalidRequest");
-    assert_eq!(c.send(accepting(at, "*/*")).await.expect(200).body, b"v");
-}
-
-#[tokio::test]
 async fn every_limit_holds_at_its_edge() {
     let limits = K2vApiConfig {
         max_value_size: 1000,
@@ -203,148 +170,20 @@ async fn signatures_and_rights_are_checked() {
 }
 
 #[tokio::test]
-async fn batches_insert_search_and_delete() {
+async fn a_batch_keeps_the_order_of_values_and_reads_single_items_in_one_call() {
     let world = world().await;
     let c = &world.client;
-    let value = |text: &str| STANDARD.encode(text);
-    let mut items: Vec<Value> = ["a", "b", "ba", "bb", "c"]
-        .iter()
-        .map(|sk| json!({"pk": "p", "sk": sk, "ct": null, "v": value(sk)}))
-        .collect();
-    items.push(json!({"pk": "q", "sk": "x", "ct": null, "v": value("x")}));
-    items.push(json!({"pk": "p", "sk": "c", "ct": null, "v": value("other")}));
-    post(c, "/bucket", &json!(items)).await.expect(204);
-    let gone = token(c, "/bucket/p?sort_key=a").await;
-    post(c, "/bucket", &json!([{"pk": "p", "sk": "a", "ct": gone, "v": null}])).await.expect(204);
-
-    let keys = |found: &Value| -> Vec<String> {
-        let items = found["items"].as_array().unwrap();
-        items.iter().map(|item| item["sk"].as_str().unwrap().to_owned()).collect()
-    };
-    for (search, wanted, next) in [
-        (json!({}), vec!["b", "ba", "bb", "c"], None),
-        (json!({"tombstones": true}), vec!["a", "b", "ba", "bb", "c"], None),
-        (json!({"prefix": "b"}), vec!["b", "ba", "bb"], None),
-        (json!({"start": "ba"}), vec!["ba", "bb", "c"], None),
-        (json!({"start": "b", "end": "bb"}), vec!["b", "ba"], None),
-        (json!({"start": "b", "limit": 2}), vec!["b", "ba"], Some("bb")),
-        (json!({"start": "b", "end": "bb", "limit": 2}), vec!["b", "ba"], None),
-        (json!({"reverse": true, "limit": 2}), vec!["c", "bb"], Some("ba")),
-        (json!({"reverse": true, "start": "bb", "end": "b"}), vec!["bb", "ba"], None),
-        (json!({"reverse": true, "prefix": "b"}), vec!["bb", "ba", "b"], None),
-        (json!({"reverse": true, "start": "b", "end": "c"}), vec![], None),
-        (json!({"start": "c", "end": "b"}), vec![], None),
-        (json!({"conflictsOnly": true}), vec!["c"], None),
-        (json!({"start": "bb", "singleItem": true}), vec!["bb"], None),
-        (json!({"start": "nothing", "singleItem": true}), vec![], None),
-        (json!({"start": "a", "singleItem": true}), vec![], None),
-        (json!({"start": "a", "singleItem": true, "tombstones": true}), vec!["a"], None),
-        (json!({"start": "b", "singleItem": true, "conflictsOnly": true}), vec![], None),
-    ] {
-        let mut full = search.clone();
-        full["partitionKey"] = json!("p");
-        for method in ["POST", "SEARCH"] {
-            let target = if method == "POST" { "/bucket?search" } else { "/bucket" };
-            let found = c.send(ask(method, target).body(json!([full]).to_string())).await.expect(200);
-            let found = json_of(&found)[0].clone();
-            assert_eq!(keys(&found), wanted, "{search}");
-            assert_eq!(
-                (&found["nextStart"], &found["more"]),
-                (&json!(next), &json!(next.is_some())),
-                "{search}"
-            );
-            for (name, value) in full.as_object().unwrap() {
-                assert_eq!(&found[name], value, "the search is repeated");
-            }
-        }
-    }
+    let values = ["c", "other"].map(|text| STANDARD.encode(text));
+    let items = values.iter().map(|value| json!({"pk": "p", "sk": "c", "ct": null, "v": value})).collect();
+    post(c, "/bucket", &Value::Array(items)).await.expect(204);
     let conflict = post(c, "/bucket?search", &json!([{"partitionKey": "p", "conflictsOnly": true}])).await;
-    assert_eq!(json_of(&conflict)[0]["items"][0]["v"], json!([value("c"), value("other")]));
-    for bad in [
-        json!([{"partitionKey": "p", "singleItem": true}]),
-        json!([{"partitionKey": "p", "singleItem": true, "start": "a", "limit": 2}]),
-        json!([{"partitionKey": "p", "limit": 0}]),
-        json!([{"partitionKey": "p", "limit": -1}]),
-        json!({"partitionKey": "p"}),
-        json!([{"start": "a"}]),
-    ] {
-        assert_eq!(post(c, "/bucket?search", &bad).await.status, 400, "{bad}");
-    }
-    refused(
-        &post(c, "/bucket?delete", &json!([{"partitionKey": "p", "limit": 3}])).await,
-        400,
-        "InvalidRequest",
-    );
+    assert_eq!(json_of(&conflict)[0]["items"][0]["v"], json!(values));
 
-    // Single items of a partition key are one read.
     let before = world.store.items.calls("read");
     let singles: Vec<_> =
         (0..50).map(|i| json!({"partitionKey": "p", "start": format!("{i}"), "singleItem": true})).collect();
     post(c, "/bucket?search", &json!(singles)).await.expect(200);
     assert_eq!(world.store.items.calls("read") - before, 1);
-
-    let ranges = json!([
-        {"partitionKey": "p", "prefix": "b"},
-        {"partitionKey": "p", "start": "c", "singleItem": true},
-        {"partitionKey": "q", "start": "y"},
-        {"partitionKey": "q"},
-    ]);
-    let deleted = json_of(&post(c, "/bucket?delete", &ranges).await.expect(200));
-    let counts: Vec<_> = deleted.as_array().unwrap().iter().map(|d| d["deletedItems"].clone()).collect();
-    assert_eq!(counts, [json!(3), json!(1), json!(0), json!(1)]);
-    assert_eq!(
-        deleted[0],
-        json!({"partitionKey": "p", "prefix": "b", "start": null, "end": null, "singleItem": false, "deletedItems": 3})
-    );
-    assert_eq!(json_of(&c.send(ask("GET", "/bucket/p?sort_key=c")).await), json!([null]));
-    assert_eq!(json_of(&c.send(ask("GET", "/bucket")).await)["partitionKeys"], json!([]));
-}
-
-#[tokio::test]
-async fn the_index_counts_and_pages() {
-    let world = world().await;
-    let c = &world.client;
-    let item = |pk: &str, sk: &str, v: &str| json!({"pk": pk, "sk": sk, "ct": null, "v": STANDARD.encode(v)});
-    let items = json!([
-        item("a", "1", "xx"),
-        item("a", "1", "yyy"),
-        item("a", "2", "z"),
-        item("b", "1", ""),
-        item("ba", "1", "w")
-    ]);
-    post(c, "/bucket", &items).await.expect(204);
-    let all = json_of(&c.send(ask("GET", "/bucket")).await.expect(200));
-    assert_eq!(
-        all["partitionKeys"][0],
-        json!({"pk": "a", "entries": 2, "conflicts": 1, "values": 3, "bytes": 6})
-    );
-    assert_eq!(
-        (&all["limit"], &all["reverse"], &all["more"], &all["nextStart"]),
-        (&json!(null), &json!(false), &json!(false), &json!(null))
-    );
-    for (query, wanted, next) in [
-        ("prefix=b", vec!["b", "ba"], None),
-        ("start=b&limit=1", vec!["b"], Some("ba")),
-        ("end=b", vec!["a"], None),
-        ("reverse=true&limit=2", vec!["ba", "b"], Some("a")),
-        ("reverse=true&start=b&end=a", vec!["b"], None),
-        ("start=b&end=a", vec![], None),
-    ] {
-        let page = json_of(&c.send(ask("GET", &format!("/bucket?{query}"))).await.expect(200));
-        let keys: Vec<_> =
-            page["partitionKeys"].as_array().unwrap().iter().map(|e| e["pk"].as_str().unwrap()).collect();
-        assert_eq!((keys, page["nextStart"].as_str()), (wanted, next), "{query}");
-    }
-    for bad in ["limit=0", "limit=x", "reverse=1"] {
-        refused(&c.send(ask("GET", &format!("/bucket?{bad}"))).await, 400, "InvalidRequest");
-    }
-    // A bucket with items is not empty.
-    let s3 = world.gateway.control.resolve("bucket").await.unwrap();
-    assert!(world.gateway.objects.delete_bucket(&s3).await.unwrap_err().to_string().contains("not empty"));
-    post(c, "/bucket?delete", &json!([{"partitionKey": "a"}, {"partitionKey": "b"}, {"partitionKey": "ba"}]))
-        .await
-        .expect(200);
-    world.gateway.objects.delete_bucket(&s3).await.unwrap();
 }
 
 #[tokio::test]

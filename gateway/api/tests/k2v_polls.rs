@@ -1,4 +1,4 @@
-//! K2V polls over HTTP: wake-ups, termination, and isolation from other requests.
+//! K2V polls over HTTP: coalescing, termination, and isolation from other requests.
 
 use crate::k2v_items::{TOKEN, token, world};
 use crate::s3_support::{Answer, Client, ask, json_of, k2v_world};
@@ -13,69 +13,6 @@ fn in_background(client: &Client, ask: crate::s3_support::TestRequest) -> JoinHa
     let client = client.clone();
     #[expect(clippy::disallowed_methods, reason = "the test's own task")]
     tokio::spawn(async move { client.send(ask).await })
-}
-
-#[tokio::test]
-async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
-    let world = world().await;
-    let c = &world.client;
-    c.send(ask("PUT", AT).body("one")).await.expect(204);
-    let first = token(c, AT).await;
-    let poll = |token: &str, secs: &str| ask("GET", &format!("{AT}&causality_token={token}&timeout={secs}"));
-    assert_eq!(c.send(poll(&first, "0")).await.expect(304).body, b"");
-    let waiting = in_background(c, poll(&first, "20").header("accept", "application/octet-stream"));
-    world.polls(1).await;
-    assert!(!waiting.is_finished());
-    c.send(ask("PUT", AT).body("two").header(TOKEN, &first)).await.expect(204);
-    let woken = waiting.await.unwrap().expect(200);
-    assert_eq!(woken.body, b"two");
-    assert_eq!(woken.header(TOKEN), token(c, AT).await);
-    // A poll with an outdated token returns immediately. A deletion also wakes a poll.
-    assert_eq!(json_of(&c.send(poll(&first, "20")).await.expect(200)), json!(["dHdv"]));
-    let waiting = in_background(c, poll(woken.header(TOKEN), "20"));
-    c.send(ask("DELETE", AT).header(TOKEN, woken.header(TOKEN))).await.expect(204);
-    assert_eq!(json_of(&waiting.await.unwrap().expect(200)), json!([null]));
-    for (bad, status) in [("x", 400), ("-1", 400), ("1.5", 400)] {
-        c.send(poll(&first, bad)).await.expect(status);
-    }
-}
-
-#[tokio::test]
-async fn a_range_poll_returns_all_items_and_then_changes() {
-    let world = world().await;
-    let c = &world.client;
-    let poll = |body: &Value| ask("SEARCH", "/bucket/p?poll_range").body(body.to_string());
-    let empty = json_of(&c.send(poll(&json!({}))).await.expect(200));
-    assert_eq!(empty["items"], json!([]));
-    let marker = empty["seenMarker"].as_str().unwrap();
-    c.send(poll(&json!({"seenMarker": marker, "timeout": 0}))).await.expect(304);
-    let waiting = in_background(c, poll(&json!({"seenMarker": marker, "timeout": 20})));
-    world.polls(1).await;
-    c.send(ask("PUT", AT).body("v")).await.expect(204);
-    let news = json_of(&waiting.await.unwrap().expect(200));
-    assert_eq!((&news["items"][0]["sk"], &news["items"][0]["v"]), (&json!("s"), &json!(["dg=="])));
-    let ct = news["items"][0]["ct"].as_str().unwrap();
-    assert_eq!(ct, token(c, AT).await);
-    let next = news["seenMarker"].as_str().unwrap();
-    c.send(poll(&json!({"seenMarker": next, "timeout": 0}))).await.expect(304);
-    // The first marker still returns the change, also for a subrange, and with POST as with SEARCH.
-    let again =
-        ask("POST", "/bucket/p?poll_range").body(json!({"seenMarker": marker, "prefix": "s"}).to_string());
-    assert_eq!(json_of(&c.send(again).await.expect(200))["items"].as_array().unwrap().len(), 1);
-    // A subrange's marker is invalid for the whole range and for another partition key.
-    let part = json_of(&c.send(poll(&json!({"prefix": "s"}))).await.expect(200));
-    let wide = c.send(poll(&json!({"seenMarker": part["seenMarker"]}))).await;
-    assert_eq!((wide.status, json_of(&wide)["code"].as_str()), (400, Some("InvalidMarker")));
-    let elsewhere = ask("SEARCH", "/bucket/q?poll_range").body(json!({"seenMarker": marker}).to_string());
-    c.send(elsewhere).await.expect(400);
-    for bad in [
-        json!({"seenMarker": "nonsense"}),
-        json!({"timeout": "x"}),
-        json!({"limit": 3}),
-        json!({"start": "b", "end": "a"}),
-    ] {
-        c.send(poll(&bad)).await.expect(400);
-    }
 }
 
 #[tokio::test]
