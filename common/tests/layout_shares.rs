@@ -119,7 +119,7 @@ fn a_witness_is_in_every_partition_and_adds_no_space() {
     assert_eq!(layout.usable(Standard), layout.usable(Coded));
     assert_eq!(explanation.statistics.total_capacity, 14 * TB);
     let text = explanation.lines.join("\n");
-    for part in ["stored 2 time(s)", "survives one loss, not two", "cannot go back to release 0.2"] {
+    for part in ["stored 2 time(s)", "survives one loss, not two"] {
         assert!(text.contains(part), "{text}");
     }
     assert_eq!(decode::<Layout>(&encode(&layout)).unwrap(), layout);

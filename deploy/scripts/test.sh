@@ -19,7 +19,7 @@
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh porcupine  two histories of real processes under faults, checked by Porcupine; needs Go
-#   deploy/scripts/test.sh upgrade    builds releases 0.1 to 0.5; upgrades a cluster under load from each, and back
+#   deploy/scripts/test.sh upgrade    builds releases 0.3 and 0.5; upgrades a stopped cluster of one, and one of the other under load
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job, the workflows and the alerts; needs promtool, and micromamba or helm and actionlint
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible, Iceberg and Delta Lake; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     migration, export and replication with the real Garage, MinIO and SeaweedFS; needs them and mc on PATH, or micromamba
@@ -247,12 +247,10 @@ porcupine)
 upgrade)
     client_tools
     build
-    release 0.1 0ca0280 -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
-    release 0.2 1522ed1 -p hayloft
+    # The last release that the handshake refuses, and whose disks hold no metadata.
     release 0.3 3a2e6e6 -p hayloft
-    release 0.4 378e0c1 -p hayloft
     release 0.5 c40171f -p hayloft
-    client_tests upgrade --dist load -k "an_upgrade or an_old_gateway" "$@"
+    client_tests upgrade --dist load -k "an_upgrade or disk_of_release" "$@"
     ;;
 apps)
     client_tools

@@ -36,14 +36,6 @@ function usableOf(role) {
 }
 
 /**
- * Whether a layout has erasure coding or a witness.
- * @param {Api.ClusterLayout} layout
- */
-function hasShares(layout) {
-  return Boolean(layout.parameters.coding) || layout.roles.some((role) => role.witness);
-}
-
-/**
  * What a staged layout changes, compared with the current one.
  * @param {Api.ClusterLayout} current
  * @param {Api.LayoutStatistics} statistics
@@ -289,9 +281,6 @@ export async function showLayout(place, session, _path, query) {
         `Preview of version ${version}`,
         { text: "These changes are staged. Nothing moves until you apply them." },
         warningList(warnings),
-        hasShares(shown.newLayout) &&
-          !hasShares(layout) &&
-          notice("warn", "Once this layout is applied, the cluster cannot go back to release 0.2."),
         shown.statistics && comparison(layout, shown.statistics, name, stored?.bytes),
         h(
           "details",

@@ -20,9 +20,7 @@ function countAndNext({ isEnabled, isFrozen, pointCount, nextInSecs }) {
 /** @param {Api.NodeHealth} node */
 function cells({ state, recovery }) {
   if (!recovery) {
-    const hasReported = ["up", "refilling", "readOnly"].includes(state);
-    const unknown = state === "down" ? "Unknown: down" : "Unknown: no report";
-    return [hasReported ? "None: release 0.3 or earlier" : unknown, ...COLUMNS.slice(2).fill("")];
+    return [state === "down" ? "Unknown: down" : "Unknown: no report", ...COLUMNS.slice(2).fill("")];
   }
   const [points, next] = countAndNext(recovery);
   const { oldestSecsAgo, newestSecsAgo, retainedBytes, mirrorBytes } = recovery;

@@ -194,26 +194,8 @@ async fn reverting_drops_what_is_staged_and_nothing_that_was_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coding_waits_until_every_node_has_said_that_it_is_new_enough() {
-    for (version, reason) in [("0.2.1", "runs 0.2.1 on home2"), ("unknown", "is unknown")] {
-        let nodes = nodes_of_releases(&["0.3.0", "0.3.0", version]).await;
-        let admin = admin(&gateway(&nodes).await);
-        let coding = json!({"replicationFactor": 3, "coding": true});
-        stage(&admin, &[&nodes[0], &nodes[1], &nodes[2]], &[], coding.clone()).await;
-        let first = apply(&admin, 1).await;
-        stage(&admin, &[], &[], json!({"coding": false})).await;
-        assert_eq!(apply(&admin, 1).await.0, StatusCode::OK);
-        let later = call(&admin, UpdateClusterLayout, json!({"parameters": coding})).await;
-        for (status, response) in [first, later] {
-            assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{response}");
-            assert!(response["message"].as_str().unwrap().contains(reason), "{response}");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_of_a_coded_layout_is_replaced_but_not_by_an_old_one() {
-    let nodes = nodes_of_releases(&["0.3.0", "0.3.0", "0.3.0", "0.2.1", "0.3.0"]).await;
+async fn a_lost_node_of_a_coded_layout_is_replaced() {
+    let nodes = nodes(4).await;
     let admin = admin(&gateway(&nodes).await);
     let coding = json!({"replicationFactor": 3, "coding": true});
     stage(&admin, &[&nodes[0], &nodes[1], &nodes[2]], &[], coding).await;
@@ -222,8 +204,6 @@ async fn a_lost_node_of_a_coded_layout_is_replaced_but_not_by_an_old_one() {
     assert_eq!(usable, (&json!(1_u64 << 40), &json!(2_u64 << 40)), "{response}");
     nodes[2].kill().await;
     stage(&admin, &[&nodes[3]], &[&nodes[2]], json!({})).await;
-    assert_eq!(apply(&admin, 2).await.0, StatusCode::NOT_IMPLEMENTED);
-    stage(&admin, &[&nodes[4]], &[&nodes[3]], json!({})).await;
     let (status, response) = apply(&admin, 2).await;
     assert_eq!(
         (status, &response["statistics"]["changedShares"]),

@@ -9,10 +9,9 @@ from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
-from conftest import BIN, ROOT, Cluster, wait_for
+from conftest import ROOT, Cluster, wait_for
 from console_http import admin
 from manual_pages import anchors
-from test_rolling import programs_of
 
 
 @pytest.fixture(scope="module")
@@ -56,15 +55,6 @@ def test_traffic_links_and_gateways_are_cluster_wide_and_follow_a_failure(zones:
     wait_for(lambda: section in admin(zones, "GetClusterHealth").get("manual", []))
     wait_for(lambda: sorted(gateway["isUp"] for gateway in topology()["gateways"]) == [False, True])
     assert 500_000 <= total(zones, "receivedBytes") < 1_000_000, "counted once, and kept after the gateway is gone"
-
-
-def test_an_upgraded_gateway_beside_0_2_nodes_reports_only_itself(own_cluster: Cluster) -> None:
-    own_cluster.options |= {"storage": 2, "zones": 2, "replication": 2, "gateways": 1}
-    own_cluster.start(programs=programs_of("0.2")).replace(own_cluster.processes("gateway")[0], BIN)
-    topology = admin(own_cluster, "GetClusterTopology")
-    assert [gateway["isSelf"] for gateway in topology["gateways"]] == [True]
-    assert [(link["isUp"], link["rttMs"]) for link in topology["links"]] == [(None, None)]
-    assert admin(own_cluster, "GetClusterTraffic")["scope"] == "gateway"
 
 
 def test_every_section_that_a_problem_names_is_in_the_manual() -> None:

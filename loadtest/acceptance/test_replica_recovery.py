@@ -244,17 +244,13 @@ def test_a_key_that_the_store_hides_fails_verification_and_does_not_expire(own_c
     wait_for(lambda: etags(s3, "dev").keys() == {"a"} | hidden)
 
 
-def test_an_upgrade_from_0_3_keeps_replicating_and_refuses_new_target_options(own_cluster: Cluster, store: Any) -> None:
-    cluster = own_cluster.start(programs=programs_of("0.3"))
+def test_an_upgrade_keeps_replicating(own_cluster: Cluster, store: Any) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
     add_store(cluster, "offsite", store, cluster.dir, "--all-buckets")
     cluster.ctl("bucket", "replicate", "dev", "--to", "offsite/scans-copy", "--deletes")
     first, last = cluster.processes("gateway")
-    update = ["target", "update", "offsite", "--storage-class", "STANDARD"]
     for process in [first, *cluster.processes("storage"), last]:
-        if process is not first:
-            assert "0.4" in command(cluster, *update, code=1)
         cluster.replace(process, BIN)
         for gateway in range(2):
             put(cluster.client(gateway), f"through {gateway}", SIZE)
         wait_for(lambda: etags(store.client(), "scans-copy") == etags(cluster.client(), "dev"))
-    eventually(lambda: command(cluster, *update))

@@ -1,6 +1,5 @@
 """What is done to a cluster that works on: its secret is changed, its programs are replaced by those of another release."""
 
-import contextlib
 import json
 import os
 import pathlib
@@ -9,8 +8,7 @@ from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
-from conftest import BIN, Cluster, wait_for
-from console_http import fetch
+from conftest import BIN, Cluster, has_ended, wait_for
 from load import Load
 from pools import Pool
 from test_commands import refusal, text
@@ -27,17 +25,6 @@ def programs_of(release: str) -> pathlib.Path:
     version = subprocess.run([programs / "hayloft", "--version"], capture_output=True, text=True, check=True).stdout
     assert f" {release}." in version, f"{variable} holds {version}"
     return programs
-
-
-def test_an_old_gateway_does_not_make_a_bucket_look_private(own_cluster: Cluster) -> None:
-    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
-    cluster = own_cluster.start(programs=programs_of("0.2"))
-    cluster.ctl("bucket", "publish", "dev")
-    for command in (["bucket", "list"], ["bucket", "info", "dev"], ["key", "info", cluster.s3["access_key"]]):
-        assert "unknown: the gateway is too old" in text(cluster, *command)
-    cluster.ctl("bucket", "create", "safe", "--protect", "4w")
-    rule = '{"Rule": [{"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}]}'
-    assert "from 28d to 1d" in refusal(cluster, "bucket", "set", "safe", "lifecycle", rule)
 
 
 def replace_all(cluster: Cluster, programs: pathlib.Path = BIN) -> None:
@@ -66,34 +53,8 @@ def test_the_clusters_secret_is_changed_in_three_rounds_of_restarts(own_cluster:
     wait_for(lambda: "wrong rpc_secret" in log.read_text())
 
 
-def test_an_upgrade_from_0_1_lets_settings_in_with_the_last_node(own_cluster: Cluster) -> None:
-    cluster = own_cluster.start(programs=programs_of("0.1"))
-    tagging = {"TagSet": [{"Key": "team", "Value": "web"}]}
-    for gateway in cluster.processes("gateway"):
-        cluster.replace(gateway, BIN)
-    s3 = cluster.client()
-    s3.create_bucket(Bucket="tagged")
-    for node in cluster.processes("storage"):
-        with pytest.raises(ClientError, match=r"must run release 0\.2 or later: node \w+ runs 0\.1"):
-            s3.put_bucket_tagging(Bucket="tagged", Tagging=tagging)
-        with pytest.raises(ClientError, match="NoSuchTagSet"):
-            s3.get_bucket_tagging(Bucket="tagged")
-        cluster.replace(node, BIN)
-
-    def is_taken() -> bool:
-        with contextlib.suppress(ClientError):
-            s3.put_bucket_tagging(Bucket="tagged", Tagging=tagging)
-            return True
-        return False
-
-    # The gateway hears of the last node's version a little later.
-    wait_for(is_taken)
-    assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tagging["TagSet"]
-
-
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5"])
-def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) -> None:
-    released = programs_of(release)
+def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster) -> None:
+    released = programs_of("0.5")
     cluster = own_cluster.start(programs=released)
     load = Load(cluster)
     for programs in [BIN, released, BIN]:
@@ -143,12 +104,9 @@ def test_an_upgrade_from_0_5_compresses_in_frames_only_when_all_can_read_them(ow
     put_and_read_all("after")
 
 
-def test_an_upgrade_from_0_4_serves_a_pool_at_once_and_replaces_secrets_last(own_cluster: Cluster) -> None:
-    cluster = own_cluster.start(programs=programs_of("0.4"))
+def test_an_upgrade_from_0_5_serves_a_pool_at_once(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
     cluster.replace(cluster.processes("gateway")[0])
-    admin, key = cluster.info["admin"], cluster.ctl("key", "create", "app")
-    url, headers = f"{admin['url']}/v2/ImportKey?replaceSecret=true", {"Authorization": f"Bearer {admin['token']}"}
-    body = json.dumps({"accessKeyId": key["accessKeyId"], "secretAccessKey": "another secret"}).encode()
     with Pool(cluster) as pool:
         first = pool.start()
         for node in cluster.processes("storage"):
@@ -156,24 +114,27 @@ def test_an_upgrade_from_0_4_serves_a_pool_at_once_and_replaces_secrets_last(own
             second.s3().put_object(**target, Body=bytes(100_000), IfNoneMatch="*")
             second.stop()
             assert all(s3.get_object(**target)["Body"].read() == bytes(100_000) for s3 in (first.s3(), cluster.client(1)))
-            assert b"runs 0.4" in fetch(url, method="POST", body=body, **headers).body
             cluster.replace(node)
-    wait_for(lambda: fetch(url, method="POST", body=body, **headers).status == 200)
 
 
-def test_an_upgrade_from_0_3_switches_to_signed_layouts_under_load(own_cluster: Cluster) -> None:
+def test_an_upgrade_from_0_3_needs_a_stop_and_then_switches_to_signed_layouts(own_cluster: Cluster) -> None:
     own_cluster.options |= {"storage": 4}
     cluster = own_cluster.start(programs=programs_of("0.3"))
     switch = ["require-signatures", "--recovery-key-file", str(cluster.recovery_key)]
     (first, second), (*nodes, last) = cluster.processes("gateway"), cluster.processes("storage")
+    cluster.kill(last)
+    wait_for(lambda: has_ended(last["pid"]))
+    cluster.restart(last, BIN)
+    log = cluster.dir / f"{last['name']}.restarted.log"
+    wait_for(lambda: "Upgrade an older member to 0.5 first" in log.read_text())
+    old = [*nodes, first, second]
+    for process in old:
+        cluster.kill(process)
+    wait_for(lambda: all(has_ended(process["pid"]) for process in old))
+    for process in old:
+        cluster.restart(process, BIN)
+    wait_for(lambda: cluster.ctl("health", check=False).returncode == 0)
     with Load(cluster, clients=2) as load:
-        assert "runs release 0.3" in refusal(cluster, *switch, "--yes")
-        for process in [*nodes, first]:
-            cluster.replace(process)
-        assert f"node {last['node_id'][:8]} runs 0.3" in cluster.ctl(*switch, "--yes", check=False).stdout
-        cluster.replace(last)
-        wait_for(lambda: "runs an earlier release" in cluster.ctl(*switch, check=False).stdout)
-        cluster.replace(second)
         wait_for(lambda: "hayloft require-signatures" in text(cluster, "status"), timeout=120)
         wait_for(lambda: cluster.ctl("health", "--strict", check=False).returncode == 0)
         assert "--yes" in refusal(cluster, *switch)
@@ -208,8 +169,8 @@ def check_locked_versions(s3: Any, bodies: dict[str, bytes]) -> None:
 
 
 @pytest.mark.parametrize("roles", [("storage", "gateway"), ("gateway", "storage")], ids="-then-".join)
-def test_an_upgrade_from_0_2_keeps_versions_and_locks_at_every_step(own_cluster: Cluster, roles: tuple[str, str]) -> None:
-    cluster = own_cluster.start(programs=programs_of("0.2"))
+def test_an_upgrade_keeps_versions_and_locks_at_every_step(own_cluster: Cluster, roles: tuple[str, str]) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
     cluster.client().create_bucket(Bucket=RECORD["Bucket"], ObjectLockEnabledForBucket=True)
     bodies: dict[str, bytes] = {}
     for process in [None, *(process for role in roles for process in cluster.processes(role))]:
@@ -223,8 +184,8 @@ def test_an_upgrade_from_0_2_keeps_versions_and_locks_at_every_step(own_cluster:
             check_locked_versions(s3, bodies)
 
 
-def test_an_upgrade_from_0_2_lets_old_gateways_serve_objects_with_newer_checksums(own_cluster: Cluster) -> None:
-    cluster = own_cluster.start(programs=programs_of("0.2"))
+def test_an_upgrade_lets_old_gateways_serve_and_keep_checksums(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.5"))
     cluster.replace(cluster.processes("gateway")[0], BIN)
     new, old = cluster.client(0), cluster.client(1)
     target, body = {"Bucket": cluster.s3["bucket"], "Key": "sha512"}, os.urandom(40_000)

@@ -80,9 +80,9 @@ def test_one_slow_read_does_not_end_local_reads(film: Film) -> None:
 
 
 @pytest.mark.parametrize("first", ["gateway", "storage"])
-def test_an_upgrade_from_0_4_keeps_seeks_and_renames_right(own_cluster: Cluster, first: str) -> None:
-    """One gateway stays on 0.4. The object is long enough for its block list to leave its row."""
-    cluster, data = own_cluster.start(programs=programs_of("0.4")), DATA + DATA[: 20 * MIB]
+def test_an_upgrade_keeps_seeks_and_renames_right(own_cluster: Cluster, first: str) -> None:
+    """One gateway stays on 0.5. The object is long enough for its block list to leave its row."""
+    cluster, data = own_cluster.start(programs=programs_of("0.5")), DATA + DATA[: 20 * MIB]
     gateway, nodes, key = cluster.processes("gateway")[0], cluster.processes("storage"), "film"
     cluster.client().upload_fileobj(io.BytesIO(data), "dev", key)
     etag = cluster.client().head_object(Bucket="dev", Key=key)["ETag"]

@@ -45,8 +45,19 @@ async fn a_wrong_secret_cluster_or_protocol_is_refused_with_its_reason() {
     let newer = Member { protocol: (7, 8), ..member(1) };
     assert_eq!(connect_as(newer.clone(), member(1)).await, refused(Refusal::WrongProtocol));
     assert_eq!(connect_as(member(1), newer).await, refused(Refusal::WrongProtocol));
-    let rolling = Member { protocol: (1, 2), ..member(1) };
-    connect_as(rolling, member(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_previous_release_is_admitted_and_older_ones_are_told_to_install_it() {
+    let speaking = |newest| Member { protocol: (1, newest), ..member(1) };
+    connect_as(speaking(3), member(1)).await.unwrap();
+    connect_as(member(1), speaking(3)).await.unwrap();
+    for old in [speaking(1), speaking(2)] {
+        for result in [connect_as(old.clone(), member(1)).await, connect_as(member(1), old).await] {
+            let text = result.unwrap_err().to_string();
+            assert!(text.contains("Upgrade an older member to 0.5 first"), "{text}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ pub const MAX_PACK_BATCH: usize = 32 << 20;
 pub const DEFAULT_DISK_RESERVE: u64 = 1 << 30;
 /// The maximum total size of the blocks that a node relays to others at one time.
 pub const MAX_RELAY_BYTES: usize = 32 << 20;
-/// The maximum total size of K2V rows in flight to unresponsive replicas.
+#[deprecated = "storage nodes no longer replicate K2V writes"]
 pub const K2V_STRAGGLER_BYTES: usize = 16 << 20;
 /// The default limit on concurrent reads per disk.
 pub const DEFAULT_READS_PER_DISK: usize = 16;

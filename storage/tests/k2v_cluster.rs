@@ -6,11 +6,9 @@ use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange, Marker, MarkerError};
 use hayloft_common::limits::{MAX_K2V_ITEM, MAX_K2V_VALUE};
 use hayloft_common::schema::TableId;
-use hayloft_proto_rpc::message::k2v::InsertK2v;
 use hayloft_proto_rpc::quorum::k2v::{
     IndexQuery, Insert, Item, K2v, K2vError, K2vRefusal, MAX_PAGE_BYTES, RangeQuery, insert_of,
 };
-use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::workers::Settings;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,23 +102,6 @@ async fn a_write_survives_a_node_crash_and_reaches_a_node_that_was_down() {
     let item = read(&k2v[1], "p", "s").await.unwrap();
     assert_eq!(texts(&item), [text("d")]);
     assert!(item.writers().len() >= 3);
-}
-
-/// A gateway of release 0.1 relies on a node to assign the write's dot.
-#[tokio::test]
-async fn an_old_gateway_writes_through_one_node() {
-    let cluster = TestCluster::start(short_delays()).await;
-    let k2v = clients(&cluster).await;
-    k2v[0].insert(BUCKET, vec![fresh("p", "s", "a")]).await.unwrap();
-    let seen = read(&k2v[0], "p", "s").await.unwrap().context();
-    let items = vec![insert_of("p", "s", seen, value("b")), fresh("p", "t", "c")];
-    let (client, node) = (cluster.client(), cluster.node(1).id);
-    let request = InsertK2v { bucket: BUCKET, items };
-    let (reply, _) =
-        client.call_at(client.layout().epoch, node, &request, Body::empty(), LONG).await.unwrap();
-    assert_eq!(reply.refused, []);
-    assert_eq!(texts(&read(&k2v[2], "p", "s").await.unwrap()), [text("b")]);
-    assert_eq!(texts(&read(&k2v[2], "p", "t").await.unwrap()), [text("c")]);
 }
 
 #[tokio::test]

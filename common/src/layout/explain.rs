@@ -232,12 +232,6 @@ fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statisti
     if layout.witness().is_some() {
         lines.push("With a witness, the data has two copies: it survives one loss, not two.".into());
     }
-    if !layout.shares.is_empty() && previous.is_none_or(|old| old.shares.is_empty()) {
-        lines.push("Once this layout is applied, the cluster cannot go back to release 0.2.".into());
-    }
-    if layout.shares.is_empty() && previous.is_some_and(|old| !old.shares.is_empty()) {
-        lines.push("The cluster still cannot go back to release 0.2.".into());
-    }
     lines
 }
 

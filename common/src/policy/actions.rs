@@ -129,13 +129,7 @@ pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
         let is_known = K2V_ACTIONS.iter().any(|(action, _)| matches_action(pattern, action));
         return if is_known { vec![Level::Bucket, Level::Object] } else { Vec::new() };
     }
-    s3_levels(pattern, &[])
-}
-
-/// Like `levels`, but only for S3 actions that are not in `except`.
-pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
-    let is_match =
-        |action: &&str| !except.contains(action) && matches_action(pattern, &["s3:", action].concat());
+    let is_match = |action: &&str| matches_action(pattern, &["s3:", action].concat());
     let matches_any = |actions: &[&str]| actions.iter().any(is_match);
     let tables = [(Level::Bucket, BUCKET_ACTIONS), (Level::Object, OBJECT_ACTIONS)];
     tables.into_iter().filter(|(_, actions)| matches_any(actions)).map(|(level, _)| level).collect()

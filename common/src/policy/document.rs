@@ -45,8 +45,6 @@ pub(super) struct PatternList {
 pub struct Statement {
     pub effect: Effect,
     pub principals: Principals,
-    /// Whether the account is written among the principals, even if a later `*` makes that redundant.
-    pub(super) names_account: bool,
     pub(super) actions: PatternList,
     /// Patterns for `bucket` and `bucket/object`.
     pub(super) resources: PatternList,
@@ -54,6 +52,11 @@ pub struct Statement {
 }
 
 impl Policy {
+    #[deprecated = "every member can read every policy"]
+    pub fn requirement(&self) -> Option<crate::capability::Requirement> {
+        None
+    }
+
     /// Parses a bucket policy for the bucket with this name.
     pub fn parse(text: &[u8], bucket: &str) -> Result<Self, PolicyError> {
         Self::read(text, Some(bucket))
@@ -241,7 +244,7 @@ impl Principals {
         }
     }
 
-    fn parse(json: Json, at: &str, names_account: &mut bool) -> Result<Self, PolicyError> {
+    fn parse(json: Json, at: &str) -> Result<Self, PolicyError> {
         if json == Json::Text("*".to_owned()) {
             return Ok(Self::Any);
         }
@@ -264,7 +267,6 @@ impl Principals {
                         "is not an access key: use the key's ID, or `arn:aws:iam::000000000000:user/` followed by the ID";
                     PolicyError::new(&at, format!("`{name}` {what}"))
                 })?);
-                *names_account |= keys.last().is_some_and(|key| key == ACCOUNT);
             }
         }
         if keys.is_empty() {
@@ -334,13 +336,12 @@ impl Statement {
             Some("Deny") => Effect::Deny,
             _ => return Err(PolicyError::new(&format!("{at}.Effect"), "must be `Allow` or `Deny`")),
         };
-        let mut names_account = false;
         let principals = match (fields.take("Principal"), fields.take("NotPrincipal")) {
             (None, None) if bucket.is_none() => Principals::Any,
-            (Some(json), None) => Principals::parse(json, &format!("{at}.Principal"), &mut names_account)?,
+            (Some(json), None) => Principals::parse(json, &format!("{at}.Principal"))?,
             (None, Some(json)) => {
                 let at = format!("{at}.NotPrincipal");
-                match Principals::parse(json, &at, &mut names_account)? {
+                match Principals::parse(json, &at)? {
                     Principals::Keys(keys) if effect == Effect::Deny => Principals::NotKeys(keys),
                     Principals::Keys(_) => {
                         return Err(PolicyError::new(
@@ -370,7 +371,7 @@ impl Statement {
             Some(json) => conditions(json, &format!("{at}.Condition"))?,
         };
         fields.reject_unknown()?;
-        let statement = Self { effect, principals, names_account, actions, resources, conditions };
+        let statement = Self { effect, principals, actions, resources, conditions };
         if let Some(bucket) = bucket {
             statement.check_levels(at, bucket)?;
         }
@@ -378,7 +379,7 @@ impl Statement {
     }
 
     /// Whether the statement's resources can include the resource type `level` (the bucket, or its objects).
-    pub(super) fn accepts_level(&self, level: Level, bucket: &str) -> bool {
+    fn accepts_level(&self, level: Level, bucket: &str) -> bool {
         let is_of_level = |pattern: &Pattern| match level {
             Level::Bucket => pattern.matches_name(bucket),
             Level::Object => pattern.may_match_below(bucket),

@@ -4,7 +4,6 @@
 //! bucket or lock users out. Pure: no I/O and no clock. [`PolicyContext`] supplies the values of a request.
 
 mod actions;
-mod compatibility;
 mod condition;
 mod condition_key;
 mod document;

@@ -103,14 +103,9 @@ impl TableId {
         }
     }
 
-    /// The capability that storage nodes need for this table. Older nodes cannot decode a message that names it.
+    #[deprecated = "every storage node knows every table"]
     pub fn capability(self) -> Option<Capability> {
-        match self {
-            Self::Settings => Some(Capability::BucketSettings),
-            Self::AdminToken => Some(Capability::AdminTokens),
-            Self::Feed => Some(Capability::ChangeFeed),
-            _ => None,
-        }
+        None
     }
 }
 

@@ -192,7 +192,7 @@ impl Announcer {
         roster.is_some_and(|roster| roster.member(self.info.id).is_none())
     }
 
-    /// Returns whether the node accepted the announcement. Failures are not logged: nodes before 0.3 do not support the message, and nodes
+    /// Returns whether the node accepted the announcement. Failures are not logged, because nodes
     /// that are down are already reported as a health problem.
     async fn send(&self, node: NodeId, announcement: &AnnounceGateway) -> bool {
         self.membership.cluster().request(node, announcement, DEADLINE).await.is_ok()
@@ -243,7 +243,7 @@ fn merge(records: impl Iterator<Item = GatewayRecord>) -> Vec<GatewayRecord> {
             continue;
         };
         merge_samples(&mut known.traffic, record.traffic);
-        // Nodes of release 0.3 discard the bandwidth report, so take it from any record that has one.
+        // Take the bandwidth report from any record that has one.
         known.bandwidth = known.bandwidth.or(record.bandwidth);
         if record.silent_secs < known.silent_secs {
             known.bandwidth = record.bandwidth.or(known.bandwidth);

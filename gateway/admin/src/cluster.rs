@@ -2,7 +2,6 @@
 
 use super::health::{Facts, NodeFacts, assess, bridged_routes, next_steps, suggest_witness};
 use super::{Admin, AdminError, AdminResult};
-use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
@@ -82,7 +81,6 @@ impl Admin {
             Some(NodeState::Down) => {}
             Some(_) => return refuse("it is up and would announce itself again; stop it first"),
         }
-        self.gateway.control.require(Capability::ForgetNode)?;
         self.membership.forget(id);
         if !self.membership.round().await {
             return Err(AdminError::unavailable(

@@ -2,7 +2,6 @@
 
 use super::health::{encryption_notes, encryption_status, rejected_rows};
 use super::{Admin, AdminError, AdminResult, Call};
-use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
 use hayloft_proto::roster::{Invitation, InvitationState, MemberRole, Roster};
@@ -94,7 +93,7 @@ impl Admin {
             prerequisites: if facts.encryption.keys.is_encrypted() {
                 Vec::new()
             } else {
-                self.encryption_prerequisites(roster.as_deref())
+                roster_prerequisites(roster.as_deref())
             },
             skipped: facts.encryption.progress.skipped.count,
             skipped_examples: facts.encryption.progress.skipped.examples,
@@ -102,35 +101,23 @@ impl Admin {
             removed_gateways_with_key: facts.encryption.removed_gateways_with_key,
         })
     }
+}
 
-    fn encryption_prerequisites(&self, roster: Option<&Roster>) -> Vec<NextStep> {
-        let upgrade =
-            self.membership.cluster().require(Capability::ServerSideEncryption).err().map(|refusal| {
-                let requirement = Requirement { feature: "Encryption".to_owned(), ..refusal.requirement };
-                let refusal = UpgradeRequired { requirement, members: refusal.members };
-                NextStep { text: format!("{refusal}."), commands: Vec::new() }
-            });
-        upgrade.into_iter().chain(roster_prerequisites(roster)).collect()
+/// Validates the key changes in a roster before it is imported, because roster entries cannot be undone.
+pub(super) fn check_key_change(before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
+    check_key_order(before, after)?;
+    if !after.key_state().is_encrypted() || before.is_some_and(|roster| roster.key_state().is_encrypted()) {
+        return Ok(());
     }
-
-    /// Validates the key changes in a roster before it is imported, because roster entries cannot be undone.
-    pub(super) fn check_key_change(&self, before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
-        check_key_order(before, after)?;
-        if !after.key_state().is_encrypted() || before.is_some_and(|roster| roster.key_state().is_encrypted())
-        {
-            return Ok(());
-        }
-        let steps: Vec<String> =
-            self.encryption_prerequisites(Some(after)).into_iter().map(|step| step.text).collect();
-        if steps.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "the cluster cannot be encrypted yet. {} `hayloft encryption` shows the commands",
-            steps.join(" ")
-        );
-        Err(AdminError::conflict("EncryptionNotReady", text))
+    let steps: Vec<String> = roster_prerequisites(Some(after)).into_iter().map(|step| step.text).collect();
+    if steps.is_empty() {
+        return Ok(());
     }
+    let text = format!(
+        "the cluster cannot be encrypted yet. {} `hayloft encryption` shows the commands",
+        steps.join(" ")
+    );
+    Err(AdminError::conflict("EncryptionNotReady", text))
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use super::buckets::bucket_id;
 use super::health::{all_feeds, bucket_feed};
 use super::{Admin, AdminError, Call};
-use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::feed::Event;
 use hayloft_common::schema::setting::EventName;
@@ -64,7 +63,6 @@ impl Admin {
                 "the limit of events must be between {min} and {max}"
             )));
         }
-        control.require(Capability::ChangeFeed)?;
         self.resolve_bucket(call, id).await?;
         let mut record = control.read_settings(id).await?.feed_record()?.unwrap_or_default();
         record.keep_seconds = keep_secs.or(record.keep_seconds);

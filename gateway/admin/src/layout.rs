@@ -51,7 +51,7 @@ impl Admin {
         let check = |requested| check_parameters(staged.parameters_for(newest), requested);
         let parameters = request.parameters.map(check).transpose()?;
         let partition_bits = match request.parameters.and_then(|requested| requested.partition_bits) {
-            Some(bits) => self.partition_bits_to_stage(newest, bits)?,
+            Some(bits) => Self::partition_bits_to_stage(newest, bits)?,
             None => None,
         };
         let (layout, staged) = self
@@ -81,16 +81,9 @@ impl Admin {
     }
 
     /// The partition bits to stage. `None` if the request matches the current value and that value cannot be changed.
-    fn partition_bits_to_stage(&self, newest: &Layout, bits: u8) -> Result<Option<u8>, ApplyError> {
+    fn partition_bits_to_stage(newest: &Layout, bits: u8) -> Result<Option<u8>, ApplyError> {
         check_partition_bits(newest, bits)?;
-        if !newest.is_empty() {
-            return Ok(None);
-        }
-        match self.layout.require_partition_count_support() {
-            Ok(()) => Ok(Some(bits)),
-            Err(_) if bits == newest.bits => Ok(None),
-            Err(refusal) => Err(refusal.into()),
-        }
+        Ok(newest.is_empty().then_some(bits))
     }
 
     pub(super) async fn preview_layout(&self) -> AdminResult<LayoutPreview> {

@@ -10,7 +10,7 @@
 mod abandon;
 
 use hayloft_common::boxed;
-use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
+use hayloft_common::capability::{Release, UpgradeRequired};
 use hayloft_common::config::size::human_size;
 use hayloft_common::env::{Dropped, Env};
 use hayloft_common::id::NodeId;
@@ -98,13 +98,11 @@ pub enum ApplyError {
     CannotCancel(#[from] CancelRefusal),
     #[error(transparent)]
     Upgrade(#[from] UpgradeRequired),
-    #[error(
-        "erasure coding and witnesses cannot be used yet, because the release of node(s) {nodes} is unknown and may be older than {since}: start them, or first remove them from the layout"
-    )]
+    /// Never returned: the handshake refuses members that old.
+    #[error("the release of node(s) {nodes} is unknown, and may be older than {since}")]
     UnknownRelease { nodes: String, since: Release },
-    #[error(
-        "the first layout would have {partitions} partitions, which needs release {since} on every node and gateway, but {members}. Upgrade them. To get 256 partitions instead, run `hayloft layout revert`, apply a first layout of at most 64 nodes, and add any others afterwards"
-    )]
+    /// Never returned: the handshake refuses members that old.
+    #[error("{partitions} partitions need release {since} on every node and gateway, but {members}")]
     PartitionsNeedUpgrade { partitions: usize, members: String, since: Release },
     #[error(
         "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first. Deleted data counts while recovery points retain it: see `hayloft recovery-points`. `hayloft layout apply --version {version} --force` applies it anyway",
@@ -189,11 +187,7 @@ impl LayoutManager {
     ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         let (layout, mut staged) = self.current().await?;
         let stamp = self.clock.above(staged.floor());
-        let was_already_staged = stages_coding_or_witness(&staged);
         edit(&mut staged, stamp);
-        if stages_coding_or_witness(&staged) && !was_already_staged {
-            self.check_releases(&layout, &[])?;
-        }
         self.send_staged(&staged).await?;
         Ok((layout, self.membership.staged()))
     }
@@ -245,7 +239,6 @@ impl LayoutManager {
             let previous = newest.clone();
             self.env.run_blocking(move || compute(Some(&previous), &roles, &parameters, bits)).await??
         };
-        check_partitions(newest.bits, bits, self.require_partition_count_support())?;
         Ok(Plan { layout, explanation })
     }
 
@@ -272,12 +265,6 @@ impl LayoutManager {
         let Plan { mut layout, explanation } = self.plan(&before, &staged).await?;
         layout.applied_by = self.env.random_u64();
         self.check_nodes(&before, &layout)?;
-        if !layout.shares.is_empty() {
-            self.check_releases(&before, &layout.nodes)?;
-            if Role::are_disks_of_one_machine(layout.roles.values()) {
-                self.require_on_all_nodes(Capability::DiskCoding)?;
-            }
-        }
         check(&before, &layout)?;
         let previous = before.newest().clone();
         let agreed = self
@@ -319,59 +306,9 @@ impl LayoutManager {
         }
     }
 
-    /// Checks that all members support a custom partition count. Release 0.2 ignores a staged count, and its gateways cannot serve more
-    /// than 256 partitions. Nodes without a role are checked too, because the count is chosen before any node has a role.
+    #[deprecated = "every member supports any number of partitions"]
     pub fn require_partition_count_support(&self) -> Result<(), UpgradeRequired> {
-        self.require_on_all_nodes(Capability::PartitionCount)
-    }
-
-    /// As [`Cluster::require`], but nodes without a role must have the capability too.
-    pub(super) fn require_on_all_nodes(&self, capability: Capability) -> Result<(), UpgradeRequired> {
-        let refusal = self.cluster().require(capability).err();
-        let mut old: BTreeSet<OldMember> = refusal.into_iter().flat_map(|refusal| refusal.members).collect();
-        for peer in self.membership.peers() {
-            if Release::of(&peer.program).is_some_and(|release| release < capability.since()) {
-                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
-            }
-        }
-        if old.is_empty() {
-            Ok(())
-        } else {
-            Err(UpgradeRequired { requirement: capability.into(), members: old.into_iter().collect() })
-        }
-    }
-
-    /// Checks that the nodes support erasure coding and witnesses. Release 0.2 would mistake a fragment for a full copy, so a node whose
-    /// release is unknown fails the check too.
-    ///
-    /// If the layout already uses these features, only new nodes are checked, so that a lost node cannot block its own replacement.
-    fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
-        let (newest, since) = (before.newest(), Capability::Shares.since());
-        let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();
-        let mut old = BTreeSet::new();
-        if newest.shares.is_empty() {
-            nodes.extend(before.storage_nodes());
-            nodes.extend(before.queued.iter().flat_map(Layout::storage_nodes));
-            if let Err(refusal) = self.cluster().require(Capability::Shares) {
-                old.extend(refusal.members);
-            }
-        } else {
-            nodes.retain(|node| !newest.roles.contains_key(node));
-        }
-        for peer in self.membership.peers() {
-            if Release::of(&peer.program).is_some_and(|release| nodes.remove(&peer.id) && release < since) {
-                old.insert(OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program });
-            }
-        }
-        if !old.is_empty() {
-            let members = old.into_iter().collect();
-            return Err(UpgradeRequired { requirement: Capability::Shares.into(), members }.into());
-        }
-        if nodes.is_empty() {
-            Ok(())
-        } else {
-            Err(ApplyError::UnknownRelease { nodes: names(&nodes), since })
-        }
+        Ok(())
     }
 
     /// Stops waiting for unreachable nodes in the current change to `version`. If that may lose acknowledged writes, it requires
@@ -431,49 +368,7 @@ impl LayoutManager {
     }
 }
 
-/// Refuses a first layout that changes the number of partitions while a member is too old. The check at staging is not enough:
-/// the member may have started since, and the default for a large layout is never staged.
-fn check_partitions(
-    current_bits: u8,
-    next_bits: u8,
-    capability_check: Result<(), UpgradeRequired>,
-) -> Result<(), ApplyError> {
-    if next_bits == current_bits {
-        return Ok(());
-    }
-    capability_check.map_err(|refusal| ApplyError::PartitionsNeedUpgrade {
-        partitions: 2_usize.saturating_pow(u32::from(next_bits)),
-        members: list_members(&refusal.members),
-        since: Capability::PartitionCount.since(),
-    })
-}
-
-fn stages_coding_or_witness(staged: &StagedChanges) -> bool {
-    staged.parameters().is_some_and(|parameters| parameters.coding)
-        || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
-}
-
 /// The nodes' short IDs, separated by commas.
 fn names(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_old_member_blocks_only_a_layout_that_changes_the_number_of_partitions() {
-        let old = || UpgradeRequired {
-            requirement: Capability::PartitionCount.into(),
-            members: vec![OldMember::Gateway { id: NodeId([1; 32]), host: "lyon".to_owned() }],
-        };
-        assert!(check_partitions(8, 9, Ok(())).is_ok());
-        assert!(check_partitions(8, 8, Err(old())).is_ok());
-        assert!(check_partitions(9, 9, Err(old())).is_ok());
-        let refusal = check_partitions(8, 9, Err(old())).unwrap_err().to_string();
-        for part in ["512 partitions", "runs an earlier release on lyon", "`hayloft layout revert`"] {
-            assert!(refusal.contains(part), "{refusal}");
-        }
-    }
 }

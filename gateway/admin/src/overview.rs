@@ -28,7 +28,7 @@ impl Admin {
             }
         });
         let facts = self.monitor.facts();
-        // Gateways before 0.3 do not announce themselves, but the nodes report their connections.
+        // An outdated gateway delays capabilities as soon as it connects, which may be before it has announced itself.
         let old = facts.old_members().into_iter().filter_map(|member| match member {
             OldMember::Gateway { id, host } => Some(GatewayStatus {
                 id: *id,

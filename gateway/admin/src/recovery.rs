@@ -94,9 +94,6 @@ impl Admin {
 
 fn describe_rpc_error(error: RpcError) -> String {
     match error {
-        RpcError::Remote { code: RemoteCode::Unsupported, .. } => {
-            "it runs release 0.3 or earlier, which has no recovery points: upgrade it".to_owned()
-        }
         RpcError::Remote { message, .. } => message,
         RpcError::Unreachable { reason, .. } => {
             format!("it is down or unreachable ({reason}): repeat this when it is back")

@@ -299,7 +299,7 @@ pub struct NodeHealth {
     /// Present with erasure coding or a witness, if the node answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares: Option<NodeShares>,
-    /// Absent if the node does not answer, or runs a release up to 0.3.
+    /// Absent if the node does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoverySummary>,
     /// Present if the node answers, and its host has set a limit or wants to leave.

@@ -4,6 +4,7 @@
 use crate::limits::MAX_ERROR_TEXT;
 use crate::message;
 use bytes::Bytes;
+use hayloft_common::capability::PREVIOUS_RELEASE;
 use hayloft_common::codec::{self, CodecError, Format};
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +108,9 @@ impl RemoteCode {
 pub enum Refusal {
     #[error("not a Hayloft node: its handshake has the wrong magic number")]
     WrongMagic,
-    #[error("no common protocol version: upgrade the older side to an intermediate release first")]
+    #[error(
+        "no common protocol version: this release works only beside the previous one, {PREVIOUS_RELEASE}, and the next. Upgrade an older member to {PREVIOUS_RELEASE} first"
+    )]
     WrongProtocol,
     #[error("the node belongs to another cluster")]
     WrongCluster,

@@ -11,8 +11,8 @@
 
 #![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
-/// The oldest protocol version that this release speaks. The crate's README lists the versions.
-pub const PROTOCOL_MIN: u16 = 1;
+/// The oldest protocol version that this release speaks: that of the previous release. The crate's README lists the versions.
+pub const PROTOCOL_MIN: u16 = 3;
 /// The newest protocol version that this release speaks. Two peers negotiate the highest common version.
 pub const PROTOCOL_MAX: u16 = 4;
 

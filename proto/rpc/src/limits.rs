@@ -15,7 +15,7 @@ pub const MAX_DATA_FRAME: u32 = 256 << 10;
 pub const LOCAL_DATA_FRAME: u32 = 2 << 20;
 /// The maximum bytes that a frame adds to its head or data: header, method, deadline, trace context and length.
 pub const FRAME_OVERHEAD: u32 = 64;
-/// Largest hello message of the handshake, in bytes, including a member's credential. Releases before 0.3 accept 1,024.
+/// Largest hello message of the handshake, in bytes, including a member's credential.
 pub const MAX_HELLO: usize = 4096;
 /// Longest error text on the wire, in bytes.
 pub const MAX_ERROR_TEXT: usize = 1024;

@@ -253,6 +253,7 @@ impl Job {
     }
 
     /// Writes K2V items, each with a new dot (writer ID and time). [`Outcome::inserted`] holds the result of each write.
+    #[deprecated = "gateways assign dots (`quorum::k2v::Dots`), and write the rows with `Job::rows`"]
     pub fn insert_k2v(bucket: BucketId, writes: Vec<K2vInsert>) -> Self {
         Self::step(Step::InsertK2v { bucket, writes })
     }

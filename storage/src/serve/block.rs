@@ -64,7 +64,7 @@ impl Service {
     }
 
     pub(super) async fn put_single_block_object(&self, request: Request<PutWhole>) -> HandlerResult {
-        let Request { epoch, message: PutWhole { put, write }, body, peer, .. } = request;
+        let Request { epoch, message: PutWhole { put, write }, body, .. } = request;
         self.check_put(&put)?;
         let began = self.node.env.now();
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
@@ -74,7 +74,7 @@ impl Service {
             });
         }
         // Check the rows only after receiving the body: key rotation assumes that rows commit within one call deadline of this check.
-        let feed = self.check_write(peer, &write.rows, &write.events)?;
+        let feed = self.check_write(&write.rows, &write.events)?;
         self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
         reply(&self.store_block(epoch, put, Some((write, feed)), envelope, None).await?)
@@ -127,9 +127,8 @@ impl Service {
         // A block may arrive after the call deadline, but its rows are then dropped: key rotation assumes that rows commit within one deadline of
         // their last check.
         let is_within_deadline = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
-        put.write.take_if(|write| {
-            !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err()
-        });
+        put.write
+            .take_if(|write| !is_within_deadline || self.check_write(&write.rows, &write.events).is_err());
         Ok((envelope, arrival))
     }
 

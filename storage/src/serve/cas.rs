@@ -38,8 +38,8 @@ impl Service {
     }
 
     pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> HandlerResult {
-        let Request { epoch, message, peer, .. } = request;
-        let feed = self.check_write(peer, &message.rows, &message.events)?;
+        let Request { epoch, message, .. } = request;
+        let feed = self.check_write(&message.rows, &message.events)?;
         self.check_key_conflicts(&message.rows, |_, _| true).await?;
         let at_least = if message.is_for_read { Priority::Compaction } else { Priority::NewData };
         self.node.admit_rows(&message.rows, at_least).await?;

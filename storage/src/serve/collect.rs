@@ -23,7 +23,7 @@ use hayloft_proto_rpc::message::table::{ReadRow, RowBytes, WriteMode, WriteRows}
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 
-pub(super) fn check_count(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
+fn check_count(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
     if count <= max {
         return Ok(());
     }

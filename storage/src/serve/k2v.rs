@@ -1,30 +1,19 @@
-//! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
-//! (`hayloft_proto_rpc::quorum::k2v`).
-//!
-//! A *dot* identifies one write of a K2V item by a writer ID and a timestamp.
+//! Handlers for K2V: reads, and watches for polling. Gateways write items as ordinary rows (`hayloft_proto_rpc::quorum::k2v`).
 
-use super::collect::check_count;
 use super::{HandlerResult, Request, Service, check_at_most, reply};
-use crate::budget::Priority;
-use crate::commit::Job;
 use crate::k2v::hub::{HubError, PollOutcome};
 use crate::node::Rows;
 use crate::tables::TablesError;
-use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::layout::Partition;
-use hayloft_common::limits::{MAX_K2V_KEY, MAX_K2V_VALUE};
 use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
-use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::k2v::{
-    InsertK2v, InsertK2vReply, K2vCounts, K2vEntry, K2vEntryRow, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v,
-    PollK2vReply, ReadK2vIndex, ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals,
-    ReadK2vTotalsReply, WatchK2v, WatchK2vReply, Within,
+    K2vCounts, K2vEntry, K2vEntryRow, MAX_K2V_INSERTS, MAX_K2V_WATCHES, PollK2v, PollK2vReply, ReadK2vIndex,
+    ReadK2vIndexReply, ReadK2vItems, ReadK2vRange, ReadK2vTotals, ReadK2vTotalsReply, WatchK2v,
+    WatchK2vReply, Within,
 };
-use hayloft_proto_rpc::message::table::{RowBytes, WriteMode};
-use hayloft_proto_rpc::quorum::k2v::{PlacedRow, write_batch};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -37,13 +26,6 @@ fn placement_of(bucket: &BucketId, partition_key: &str) -> Hash {
     placement_hash_of(&K2vItemRow::partition_key_of(bucket, partition_key))
 }
 
-fn check_key(key: &str) -> Result<(), RpcError> {
-    if key.len() <= MAX_K2V_KEY {
-        return Ok(());
-    }
-    Err(RpcError::bad_request(format!("a K2V key of {} bytes exceeds the limit of {MAX_K2V_KEY}", key.len())))
-}
-
 fn hub_error(error: HubError) -> RpcError {
     match error {
         HubError::Unknown => RpcError::remote(RemoteCode::NotFound, error.to_string()),
@@ -52,65 +34,6 @@ fn hub_error(error: HubError) -> RpcError {
 }
 
 impl Service {
-    /// Writes items for gateways of release 0.1, which rely on a node to assign dots. The rows are durable locally before they are replicated, and on
-    /// write quorums before the reply.
-    pub(super) async fn insert_k2v(&self, request: Request<InsertK2v>) -> HandlerResult {
-        let inserted = tokio::time::timeout(CALL_DEADLINE, self.insert_and_replicate(request)).await;
-        inserted.unwrap_or(Err(RpcError::Timeout))
-    }
-
-    async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> HandlerResult {
-        let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
-        check_count(items.len(), MAX_K2V_INSERTS, "items")?;
-        let mut placements = Vec::with_capacity(items.len());
-        for item in &items {
-            check_key(&item.partition_key)?;
-            check_key(&item.sort_key)?;
-            if item.value.as_ref().is_some_and(|value| value.len() > MAX_K2V_VALUE) {
-                return Err(RpcError::bad_request(format!(
-                    "a K2V value exceeds the limit of {MAX_K2V_VALUE} bytes"
-                )));
-            }
-            placements.push(placement_of(&bucket, &item.partition_key));
-        }
-        for place in placements.iter().collect::<BTreeSet<_>>() {
-            self.node.control.check_placement(place)?;
-        }
-        let bytes = items
-            .iter()
-            .map(|item| item.sort_key.len() + item.value.as_ref().map_or(0, Bytes::len))
-            .sum::<usize>();
-        let priority = if items.iter().any(|item| item.value.is_some()) {
-            Priority::NewData
-        } else {
-            Priority::Deletion
-        };
-        self.node.claim_space(priority, bytes as u64).await?;
-        let outcome = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
-        let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
-        for ((index, place), inserted) in (0..).zip(placements).zip(outcome.inserted) {
-            match inserted {
-                Ok(bytes) => rows.push(PlacedRow { place, row: RowBytes { table: TableId::K2vItem, bytes } }),
-                Err(reason) => refused.push((index, reason)),
-            }
-        }
-        let already_stored_on = Some((self.node.id, epoch));
-        write_batch(
-            &self.node.control.cluster,
-            rows,
-            WriteMode::Merge,
-            already_stored_on,
-            &self.k2v_stragglers,
-        )
-        .await
-        .map_err(|e| {
-            // The write is stored here and may still be replicated. The caller may retry once on another node, and must not report that
-            // nothing was written.
-            RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
-        })?;
-        reply(&InsertK2vReply { refused })
-    }
-
     pub(super) async fn read_k2v_items(&self, request: Request<ReadK2vItems>) -> HandlerResult {
         self.items_within(request.message, usize::MAX, request.may_confirm).await
     }

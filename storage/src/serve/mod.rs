@@ -30,7 +30,7 @@ mod table;
 mod undecided;
 
 use crate::leases::Leases;
-use crate::limits::{K2V_STRAGGLER_BYTES, MAX_RELAY_BYTES, MAX_WATCHERS};
+use crate::limits::{MAX_RELAY_BYTES, MAX_WATCHERS};
 use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
@@ -40,7 +40,6 @@ use hayloft_common::id::NodeId;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::block::{GetBlock, PutBlock};
 use hayloft_proto_rpc::message::{self, Head, Message};
-use hayloft_proto_rpc::quorum::stragglers::Stragglers;
 use hayloft_proto_rpc::transport::body::Body;
 use hayloft_proto_rpc::transport::bridge::Bridge;
 use hayloft_proto_rpc::transport::handshake::hello::Role;
@@ -57,8 +56,6 @@ use tracing::Instrument as _;
 pub struct Service {
     node: Arc<Node>,
     background: Arc<Background>,
-    /// Bounds the memory of K2V rows that are still being sent to slow replicas.
-    k2v_stragglers: Arc<Stragglers>,
     /// The memory budget, in bytes, for blocks that are being relayed to other nodes.
     relay_budget: Arc<Semaphore>,
     /// Held while a corrupt row is being replaced.
@@ -152,7 +149,6 @@ handlers! {
         AwaitInvalidations => await_invalidations,
     }
     k2v {
-        InsertK2v => insert_k2v,
         ReadK2vItems => read_k2v_items,
         ReadK2vRange => read_k2v_range,
         ReadK2vItemsWithin => read_k2v_items_within,
@@ -259,7 +255,6 @@ impl Service {
         Self {
             node: background.node.clone(),
             background,
-            k2v_stragglers: Arc::new(Stragglers::new(K2V_STRAGGLER_BYTES)),
             relay_budget: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
             repairing_row: Arc::new(Semaphore::new(1)),
             watch_slots: Semaphore::new(MAX_WATCHERS),

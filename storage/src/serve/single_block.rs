@@ -7,7 +7,6 @@ use crate::arrivals::Arrival;
 use crate::node::Rows;
 use crate::tables::Overlay;
 use crate::write_ahead::RedoGuard;
-use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -38,7 +37,7 @@ impl Service {
     ) -> Result<Option<Arrival>, RpcError> {
         let Some(write) = put.write.take() else { return Ok(None) };
         self.authorize(peer, Senders::Gateways, "a client's write")?;
-        let is_staging = self.can_stage(peer, &put.block, &write);
+        let is_staging = self.can_stage(&put.block, &write);
         let arrival = self.node.blocks.arrivals.begin(write.digest(), is_staging, self.node.env.now());
         put.write = is_staging.then_some(write);
         Ok(Some(arrival))
@@ -51,7 +50,7 @@ impl Service {
     /// - the row and the block have the same replicas;
     /// - a read of the row needs at least as many nodes as a write quorum anyway;
     /// - all replicas are up, because with one down, a full disk on another would block recovery.
-    fn can_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
+    fn can_stage(&self, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
         let nodes_of = |placement: Hash| {
@@ -68,8 +67,7 @@ impl Service {
             && cluster.read_quorum(nodes.len()) >= cluster.write_quorum(nodes.len())
             && nodes.iter().all(|node| *node == self.node.id || cluster.pool().peer_stats(*node).connected)
             && nodes_of(placement_hash_of_block(block)) == Some(nodes)
-            && cluster.require(Capability::StagedRows).is_ok()
-            && self.check_write(peer, &write.rows, &write.events).is_ok()
+            && self.check_write(&write.rows, &write.events).is_ok()
     }
 
     /// Whether the write's index shard has an open change feed. The write alone does not show this, because a gateway's first write to such a shard

@@ -25,14 +25,12 @@ impl Service {
         self.barrier().await?;
         let (served, refused): (Vec<Partition>, _) =
             message.partitions.into_iter().partition(|partition| self.node.control.is_member(*partition));
-        let cluster = self.node.control.cluster.clone();
         let totals = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
             let mut sums = Vec::new();
             for partition in served {
                 let totals = compare::totals(&*view, partition)?;
-                let known = totals.into_iter().filter(|(table, _)| cluster.all_support(*table));
-                sums.extend(known.map(|(table, sum)| (table, partition, sum)));
+                sums.extend(totals.into_iter().map(|(table, sum)| (table, partition, sum)));
             }
             Ok(sums)
         });

@@ -7,11 +7,9 @@ use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
 use crate::tables::read::Folders;
 use crate::tables::with_row;
-use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
-use hayloft_common::id::NodeId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
@@ -25,9 +23,6 @@ use hayloft_proto_rpc::message::table::{
 };
 use serde_bytes::ByteBuf;
 
-/// Peers with an earlier protocol reject a reply that has fields unknown to them.
-const FIRST_LENIENT_PROTOCOL: u16 = 2;
-
 impl Service {
     pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> HandlerResult {
         let Request { epoch, message, peer, .. } = request;
@@ -35,7 +30,7 @@ impl Service {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
         }
         let redo_pin = self.pin_redo_record(epoch, &message).await;
-        let feed = self.check_write(peer, &message.rows, &message.events)?;
+        let feed = self.check_write(&message.rows, &message.events)?;
         self.check_overwrite(message.mode, &message.rows).await?;
         // Merges of replicated rows need no feed events, because the original writes already recorded them.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
@@ -63,7 +58,6 @@ impl Service {
     /// Checks the rows and events of a write. Returns the argument of [`Job::with_feed`].
     pub(super) fn check_write(
         &self,
-        peer: NodeId,
         rows: &[RowBytes],
         events: &[RowBytes],
     ) -> Result<Option<FeedOfWrite>, RpcError> {
@@ -77,8 +71,7 @@ impl Service {
                 shard = Some(partition_key);
             }
         }
-        let is_sender_old = self.node.control.cluster.releases().gateway_lacks(peer, Capability::ChangeFeed);
-        Ok(shard.map(|partition_key| FeedOfWrite { partition_key, is_sender_old }))
+        Ok(shard.map(|partition_key| FeedOfWrite { partition_key, is_sender_old: false }))
     }
 
     /// Checks that a row belongs to a partition that this node serves, and is encrypted with the newest key generation. Returns its
@@ -105,12 +98,11 @@ impl Service {
 
     pub(super) async fn read_row(
         &self,
-        Request { message, protocol, may_confirm, .. }: Request<ReadRow>,
+        Request { message, may_confirm, .. }: Request<ReadRow>,
     ) -> HandlerResult {
         self.check_decided(&message).await?;
         let table = message.table;
-        let mut found = self.stored_row(message).await?;
-        found.evidence.take_if(|_| protocol < FIRST_LENIENT_PROTOCOL);
+        let found = self.stored_row(message).await?;
         self.reply_or_confirm(may_confirm, &found, table, found.row.iter().map(|row| &row[..]))
     }
 
@@ -135,13 +127,10 @@ impl Service {
 
     pub(super) async fn read_range(
         &self,
-        Request { message, protocol, may_confirm, .. }: Request<ReadRange>,
+        Request { message, may_confirm, .. }: Request<ReadRange>,
     ) -> HandlerResult {
         let table = message.table;
-        let mut page = self.decided_range(message, None).await?.into_range();
-        if protocol < FIRST_LENIENT_PROTOCOL {
-            page.evidence.clear();
-        }
+        let page = self.decided_range(message, None).await?.into_range();
         self.reply_or_confirm(may_confirm, &page, table, page.rows.iter().map(|row| &row[..]))
     }
 
@@ -181,17 +170,14 @@ impl Service {
 
     pub(super) async fn list_keys(
         &self,
-        Request { message, protocol, may_confirm, .. }: Request<ListKeys>,
+        Request { message, may_confirm, .. }: Request<ListKeys>,
     ) -> HandlerResult {
         let is_requested =
             |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
         let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
         let table = message.table;
-        let mut page = self.stored_keys(message).await?;
+        let page = self.stored_keys(message).await?;
         undecided.check_list(&page)?;
-        if protocol < FIRST_LENIENT_PROTOCOL {
-            page.evidence.clear();
-        }
         let rows = page
             .entries
             .iter()

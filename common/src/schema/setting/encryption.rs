@@ -1,7 +1,6 @@
 //! A bucket's default encryption, and the encryption types that it blocks.
 
 use super::{Refusal, Setting};
-use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
 
 /// Longest id of a KMS key, as in AWS KMS.
@@ -129,21 +128,12 @@ impl Setting for BucketEncryption {
         }
         rule.default.as_ref().map_or(Ok(()), DefaultEncryption::check)
     }
-
-    /// Only `aws:kms` needs upgraded gateways. Release 0.2 ignores this setting, which is otherwise harmless: that release always
-    /// refuses SSE-C, and `AES256` does not change how objects are stored.
-    fn requirement(&self) -> Option<Requirement> {
-        self.rules.iter().any(|rule| rule.algorithm() == Some(SseAlgorithm::Kms)).then(|| Requirement {
-            capability: Capability::ServerSideEncryption,
-            feature: "default encryption with `aws:kms`".to_owned(),
-        })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::setting::{Kind, requirement};
+    use crate::schema::setting::Kind;
     use serde_json::{Value, json};
 
     fn encode(rule: &Value) -> Result<Vec<u8>, Refusal> {
@@ -175,13 +165,5 @@ mod tests {
         {
             assert!(matches!(encode(&rule), Err(Refusal::Argument(_))), "{rule}");
         }
-    }
-
-    #[test]
-    fn only_kms_needs_upgraded_gateways() {
-        let needs = |rule: Value| requirement(BucketEncryption::NUMBER, &encode(&rule).unwrap()).is_some();
-        assert!(needs(by_default("aws:kms", "")));
-        assert!(!needs(by_default("AES256", "")));
-        assert!(!needs(json!({"BlockedEncryptionTypes": {"EncryptionType": ["SSE-C"]}})));
     }
 }

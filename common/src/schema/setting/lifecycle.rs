@@ -4,7 +4,6 @@
 //! quorum read.
 
 use super::{Refusal, Setting, Tag};
-use crate::capability::{Capability, Requirement};
 use crate::date::read_iso;
 use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
@@ -146,11 +145,6 @@ impl Setting for Lifecycle {
             }
         }
         self.rules.iter().try_for_each(LifecycleRule::check)
-    }
-
-    fn requirement(&self) -> Option<Requirement> {
-        let feature = "a lifecycle transition".to_owned();
-        self.has_transitions().then_some(Requirement { capability: Capability::Shares, feature })
     }
 }
 

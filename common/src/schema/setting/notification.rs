@@ -4,7 +4,6 @@
 //! and never contains an address.
 
 use super::{Dialect, EventFilter, EventSet, Refusal, Setting, Target};
-use crate::capability::{Capability, Requirement};
 use crate::percent;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
@@ -97,13 +96,6 @@ impl Setting for Notification {
             Some(rule) => Err(Refusal::Argument(format!("two configurations have the Id `{}`", rule.id))),
             None => Ok(()),
         }
-    }
-
-    fn requirement(&self) -> Option<Requirement> {
-        (!self.is_empty()).then(|| Requirement {
-            capability: Capability::ChangeFeed,
-            feature: "event notifications".into(),
-        })
     }
 }
 
@@ -319,9 +311,8 @@ mod tests {
             setting.add("t", vec!["s3:ObjectRemoved:*".into()], "", ".jpg");
         }
         assert_eq!(setting.rules().unwrap().len(), 1);
-        assert!(setting.requirement().is_some());
         setting.remove("t");
-        assert!(setting.is_empty() && setting.requirement().is_none());
+        assert!(setting.is_empty());
     }
 
     #[test]

@@ -1,10 +1,9 @@
 //! A bucket's *origin*: the bucket in another S3 store from which it is being migrated. The setting holds a secret key, so it has its
 //! own admin endpoints and is not shown with the other settings.
 //!
-//! Optional fields are stored only when they are set. A gateway of release 0.2 cannot read an origin that has one.
+//! Optional fields are stored only when they are set.
 
 use super::{Refusal, Setting};
-use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -78,17 +77,6 @@ impl Setting for Origin {
         }
         Ok(())
     }
-
-    fn requirement(&self) -> Option<Requirement> {
-        let option = match self {
-            Self { session_token: Some(_), .. } => "a session token",
-            Self { virtual_host: true, .. } => "virtual-host style",
-            Self { ca_certificates: Some(_), .. } => "CA certificates",
-            _ => return None,
-        };
-        let feature = format!("an origin with {option}");
-        Some(Requirement { capability: Capability::OriginOptions, feature })
-    }
 }
 
 #[cfg(test)]
@@ -108,18 +96,6 @@ mod tests {
         assert_eq!(origin.check(), Ok(()));
         let release_0_2_json = r#"{"Endpoint":"https://old.example.org","Region":"us-east-1","Bucket":"b","AccessKeyId":"k","SecretAccessKey":"hidden","IsFilled":false,"IsLeft":false}"#;
         assert_eq!(serde_json::to_string(&origin).unwrap(), release_0_2_json);
-        let needs = |origin: &Origin| {
-            let found = super::super::requirement(Origin::NUMBER, &serde_json::to_vec(origin).unwrap());
-            found.map(|requirement| requirement.capability)
-        };
-        assert_eq!(needs(&origin), None);
-        for new in [
-            Origin { session_token: Some("t".into()), ..origin.clone() },
-            Origin { virtual_host: true, ..origin.clone() },
-            Origin { ca_certificates: Some("c".into()), ..origin.clone() },
-        ] {
-            assert_eq!(needs(&new), Some(Capability::OriginOptions));
-        }
         assert!(!format!("{origin:?}").contains("hidden"));
         assert!(Origin { endpoint: "old.example.org".into(), ..origin.clone() }.check().is_err());
         assert!(Origin { bucket: String::new(), ..origin }.check().is_err());

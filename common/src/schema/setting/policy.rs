@@ -1,7 +1,6 @@
 //! The storage format of a bucket policy. [`crate::policy`] parses and evaluates it.
 
 use super::{Refusal, Setting};
-use crate::capability::Requirement;
 use crate::policy::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 
@@ -27,9 +26,5 @@ impl Setting for BucketPolicy {
 
     fn check(&self) -> Result<(), Refusal> {
         self.read().map(drop).map_err(|error| Refusal::Policy(error.to_string()))
-    }
-
-    fn requirement(&self) -> Option<Requirement> {
-        self.read().ok()?.requirement()
     }
 }

@@ -4,7 +4,6 @@
 
 use super::lifecycle::{Filter, Status};
 use super::{Refusal, Setting};
-use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,10 +147,6 @@ impl Setting for Replication {
             );
         }
         Ok(())
-    }
-
-    fn requirement(&self) -> Option<Requirement> {
-        Some(Requirement { capability: Capability::ChangeFeed, feature: "bucket replication".into() })
     }
 }
 

@@ -1,7 +1,6 @@
 //! A bucket's default storage class, which is standard if unset. S3 has no such setting, so only the admin API writes it.
 
 use super::Setting;
-use crate::capability::{Capability, Requirement};
 use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +18,4 @@ impl Setting for DefaultClass {
     const NUMBER: u16 = super::number::STORAGE_CLASS;
     const NAME: &'static str = "storageClass";
     const ELEMENT: &'static str = "StorageClassConfiguration";
-
-    fn requirement(&self) -> Option<Requirement> {
-        let feature = "the coded storage class".to_owned();
-        (self.class == StorageClass::Coded).then_some(Requirement { capability: Capability::Shares, feature })
-    }
 }

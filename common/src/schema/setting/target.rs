@@ -136,13 +136,10 @@ impl Target {
         ))
     }
 
-    /// The capability that all gateways must have to parse this target.
+    #[deprecated = "every member can read every target"]
+    #[expect(deprecated)]
     pub fn capability(&self) -> Capability {
-        let has_options = match &self.destination {
-            Destination::Webhook(webhook) => webhook.format == WebhookFormat::Gotify,
-            Destination::Store(store) => store.encryption.is_some() || store.storage_class.is_some(),
-        };
-        if has_options { Capability::TargetOptions } else { Capability::ChangeFeed }
+        Capability::TargetOptions
     }
 
     pub fn allows(&self, bucket: BucketId) -> bool {
@@ -337,17 +334,9 @@ mod tests {
     }
 
     #[test]
-    fn only_targets_with_new_options_need_new_gateways() {
+    fn options_are_stored_only_when_set() {
         let release_0_3_json = r#"{"endpoint":"","region":"","access_key_id":"","secret_access_key":"","session_token":null,"virtual_host":false,"ca_certificates":null}"#;
         assert_eq!(serde_json::to_string(&RemoteStore::default()).unwrap(), release_0_3_json);
-        assert_eq!(store().capability(), Capability::ChangeFeed);
-        for new in [
-            Destination::Store(RemoteStore { encryption: Some("AES256".into()), ..RemoteStore::default() }),
-            Destination::Store(RemoteStore { storage_class: Some("COLD".into()), ..RemoteStore::default() }),
-            Destination::Webhook(Webhook { format: WebhookFormat::Gotify, ..Webhook::default() }),
-        ] {
-            assert_eq!(target(new).capability(), Capability::TargetOptions);
-        }
     }
 
     #[test]

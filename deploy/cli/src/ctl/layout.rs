@@ -498,11 +498,11 @@ mod tests {
     #[test]
     fn coded_space_is_shown_with_its_risk() {
         let mut layout = layout();
-        assert!(!show_current(&layout).contains("0.2"));
+        assert!(!show_current(&layout).contains("survives one loss"));
         layout.parameters.coding = Some(true);
         (layout.usable_bytes, layout.coded_usable_bytes) = (Some(4_000_000_000), Some(12_000_000_000));
         let text = show_current(&layout);
-        for part in ["4.0 GB standard, or 12.0 GB coded", "survives one loss, not two", "release 0.2"] {
+        for part in ["4.0 GB standard, or 12.0 GB coded", "survives one loss, not two"] {
             assert!(text.contains(part), "{text}");
         }
     }

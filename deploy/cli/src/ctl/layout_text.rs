@@ -44,9 +44,6 @@ fn space_fields(layout: &ClusterLayout) -> Vec<(&'static str, String)> {
         let text = format!("{}; the data has two copies, and survives one loss, not two", printable(&name));
         pairs.push(("Witness", text));
     }
-    if witness.is_some() || layout.parameters.coding == Some(true) {
-        pairs.push(("Rollback", "not possible to release 0.2".into()));
-    }
     pairs
 }
 

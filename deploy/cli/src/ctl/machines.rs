@@ -421,7 +421,7 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
         format!(
             "A witness holds all metadata, including names and {}objects up to 16 KiB. While a site is down, it also holds new \
              data, in half of its free space or in the size given with --capacity.\nThe data has two copies: it survives one loss, \
-             not two. Once the witness is in the layout, the cluster cannot go back to release 0.2.\n",
+             not two.\n",
             if is_encrypted { "encrypted " } else { "" }
         )
     } else {

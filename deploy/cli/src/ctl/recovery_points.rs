@@ -228,11 +228,7 @@ pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> 
     }
     let nodes = status.nodes.iter().filter(|node| !node.bridge_only).filter_map(|node| {
         let reported = health.nodes.iter().find(|reported| reported.id == node.id)?;
-        let reason = match reported.state {
-            NodeState::Up | NodeState::Refilling | NodeState::ReadOnly => "none: release 0.3 or earlier",
-            NodeState::Down => "unknown: down",
-            NodeState::Unreachable | NodeState::Unresponsive | NodeState::Unknown => "unknown: no report",
-        };
+        let reason = if reported.state == NodeState::Down { "unknown: down" } else { "unknown: no report" };
         Some((node.name().map_or(node.id.short(), str::to_owned), reported.recovery.as_ref().ok_or(reason)))
     });
     format!("\n{}", summaries(nodes))

@@ -258,7 +258,7 @@ fn show_review(removed: &RemovedMachine) -> String {
     match &removed.review {
         Some(info) => format!("\n{}{REPLACE_SECRETS_ADVICE}", review::show(info)),
         None if removed.new_generation.is_some() => {
-            "\n`hayloft review` lists what it could have left behind. If a gateway still runs release 0.3, it neither lists nor pauses that.\n".to_owned()
+            "\n`hayloft review` lists what it could have left behind.\n".to_owned()
         }
         None => String::new(),
     }

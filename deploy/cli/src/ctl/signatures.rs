@@ -14,7 +14,7 @@ use hayloft_proto::admin::{ClusterLayout, Endpoint, RosterInfo};
 use hayloft_proto::roster::Roster;
 use std::path::PathBuf;
 
-const CONFIRMATION_TEXT: &str = "approve these gateways and this layout, and refuse members of release 0.3 for good, also those that are stopped now. \
+const CONFIRMATION_TEXT: &str = "approve these gateways and this layout for good. \
     First remove any machine that you do not know";
 
 /// Options of `hayloft require-signatures`.

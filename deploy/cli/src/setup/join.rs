@@ -376,7 +376,7 @@ fn next_step(roster: &Roster, zone: &str, is_witness: bool) -> (&'static str, &'
     let is_new_zone = nodes().filter(|member| member.zone == zone).count() == 1;
     match (zones.len(), is_new_zone) {
         (3, _) if is_witness => (
-            "To start using the witness, run this on a gateway's machine. The cluster then cannot go back to release 0.2:",
+            "To start using the witness, run this on a gateway's machine:",
             "hayloft layout apply --copies 3",
         ),
         (2, true) if !is_witness => (

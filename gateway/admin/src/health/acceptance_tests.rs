@@ -192,7 +192,9 @@ const RISKS_OF_0_5: &[(Change, &str)] = &[
     (
         |facts| {
             let members = vec![OldMember::Gateway { id: id(9), host: "pi".into() }];
-            facts.unavailable = vec![UpgradeRequired { requirement: Capability::Shares.into(), members }];
+            #[expect(deprecated, reason = "the stored acceptance names it")]
+            let requirement = Capability::Shares.into();
+            facts.unavailable = vec![UpgradeRequired { requirement, members }];
         },
         "The upgrade is not finished: gateway 09090909 runs an earlier release on pi. Not available until it is: erasure coding and witnesses.",
     ),

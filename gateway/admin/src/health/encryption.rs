@@ -67,7 +67,9 @@ pub(super) fn readmitted(keys: KeyState, all: &BTreeMap<NodeId, Rejections>) -> 
     let accepted = all.iter().filter(|(_, rejections)| match rejections.last.reason {
         Rejection::Retired(generation) => generation >= keys.oldest,
         Rejection::Unauthenticated => keys.oldest == PLAINTEXT,
-        Rejection::Altered | Rejection::Misplaced | Rejection::UnknownGeneration(_) => false,
+        // Anti-entropy can bring a node rows of a new key before gossip brings it the roster.
+        Rejection::UnknownGeneration(generation) => generation <= keys.newest,
+        Rejection::Altered | Rejection::Misplaced => false,
     });
     accepted.map(|(node, rejections)| (*node, rejections.last_at)).collect()
 }
@@ -338,6 +340,17 @@ mod tests {
         assert!(problems(&facts).is_empty());
         reject(&mut facts, 1, Rejection::Retired(1), 20);
         assert_eq!(problems(&facts).len(), 1, "a rejection after the readmission");
+    }
+
+    #[test]
+    fn rows_of_an_unknown_key_generation_are_a_problem_until_it_is_known() {
+        let mut facts = encrypted(2, 2);
+        reject(&mut facts, 1, Rejection::UnknownGeneration(3), 10);
+        for (newest, count) in [(2, 1), (3, 0)] {
+            let accepted = readmitted(KeyState { newest, oldest: 2 }, &facts.encryption.rejections);
+            facts.encryption.readmitted = accepted.into_iter().collect();
+            assert_eq!(problems(&facts).len(), count);
+        }
     }
 
     #[test]

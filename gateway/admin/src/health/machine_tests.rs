@@ -153,7 +153,7 @@ fn the_warning_about_a_halved_uplink_names_its_cause() {
     }
 
     let members = vec![OldMember::Node { id: id(2), host: "m2".into(), version: "0.4".into() }];
-    facts.unavailable = vec![UpgradeRequired { requirement: Capability::OriginOptions.into(), members }];
+    facts.unavailable = vec![UpgradeRequired { requirement: Capability::PointReads.into(), members }];
     expect(&facts, &["upgrade them", "-p 3901:3901"]);
 
     node(&mut facts, 1).address = Some("m1.example.org:3901".into());

@@ -14,7 +14,7 @@ use hayloft_common::boxed;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::installation::Installation;
-use hayloft_common::layout::{Loss, Partition};
+use hayloft_common::layout::Loss;
 use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::setting::number::ACCEPTED_WARNINGS;
@@ -24,9 +24,9 @@ use hayloft_gateway_data::{BucketCounters, DomainError, Gateway};
 use hayloft_gateway_http::tls::Tls;
 use hayloft_gateway_jobs::reseal::Resealer;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, StoredData};
-use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::error::RpcError;
 use hayloft_proto::membership::Membership;
-use hayloft_proto::message::membership::{NodeReport, NodeStatus, PeerInfo, ReadReport, ReadStatus};
+use hayloft_proto::message::membership::{NodeReport, PeerInfo, ReadReport};
 use hayloft_proto::message::operate::WorkerInfo;
 use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
 use parking_lot::Mutex;
@@ -533,43 +533,6 @@ impl Monitor {
     }
 
     async fn fetch_report(&self, id: NodeId) -> Result<NodeReport, RpcError> {
-        let cluster = self.membership.cluster();
-        match cluster.request(id, &ReadReport {}, REPORT_DEADLINE).await {
-            Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => {
-                let status = cluster.request(id, &ReadStatus {}, REPORT_DEADLINE).await?;
-                Ok(self.report_of_old_node(id, status))
-            }
-            result => result,
-        }
-    }
-
-    /// Builds a report for a node before release 0.3, which gossips its sync progress but does not report unserved partitions. If such a
-    /// node has lost its metadata, it is assumed to serve no partition until it has synced all of them.
-    fn report_of_old_node(&self, id: NodeId, status: NodeStatus) -> NodeReport {
-        let progress = self.membership.progress().get(&id).copied().unwrap_or_default();
-        let not_serving: Vec<Partition> = if progress.synced == 0 && progress.partitions_left > 0 {
-            self.membership.cluster().layout().read_layout().partitions_of(id)
-        } else {
-            Vec::new()
-        };
-        NodeReport {
-            status,
-            synced: progress.synced,
-            not_serving,
-            metadata_writable: true,
-            used_bytes: None,
-            peers: Vec::new(),
-            lost_blocks: 0,
-            is_catching_up: false,
-            verify_problems: 0,
-            has_staged_rows: false,
-            cloned_peers: Vec::new(),
-            has_acknowledged_losses: false,
-            recovery: None,
-            hosting: None,
-            space: None,
-            evidence: None,
-            shares: None,
-        }
+        self.membership.cluster().request(id, &ReadReport {}, REPORT_DEADLINE).await
     }
 }

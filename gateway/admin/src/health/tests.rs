@@ -380,14 +380,14 @@ fn a_failed_disk_never_adds_usable_space() {
 fn an_unfinished_upgrade_is_one_warning_that_names_each_member_once() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let members = vec![OldMember::Gateway { id: id(7), host: "lyon".into() }];
-    facts.unavailable = [Capability::ExtendedPolicies, Capability::OriginOptions]
+    facts.unavailable = [Capability::AbandonedChanges, Capability::KeyTrusts]
         .map(|capability| UpgradeRequired { requirement: capability.into(), members: members.clone() })
         .into();
     let health = assess(&facts);
     assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
     let warning = &health.warnings[0];
     assert_eq!(warning.matches("lyon").count(), 1, "{warning}");
-    assert!(warning.contains("bucket policies") && warning.contains("origins"), "{warning}");
+    assert!(warning.contains("layout cancel") && warning.contains("key trust"), "{warning}");
 }
 
 #[test]

@@ -15,10 +15,9 @@ use super::state::AdminCaller;
 use super::{Admin, AdminError, AdminResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hayloft_common::capability::{Capability, OldMember};
+use hayloft_common::capability::OldMember;
 use hayloft_common::crypt::{KeyState, PLAINTEXT};
 use hayloft_common::id::NodeId;
-use hayloft_gateway_data::DomainError;
 use hayloft_gateway_http::date;
 use hayloft_proto::admin::{
     Endpoint, ImportRoster, OpenInvitation, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode,
@@ -193,7 +192,7 @@ impl Admin {
         if let Some(before) = &before {
             self.check_revocations(before, &after)?;
         }
-        self.check_key_change(before.as_deref(), &after)?;
+        crate::encryption::check_key_change(before.as_deref(), &after)?;
         if after.requires_signatures() {
             self.check_signature_switch()?;
         }
@@ -215,8 +214,6 @@ impl Admin {
         if roster.members().next().is_none() {
             return Err(AdminError::bad_request("the first roster must have a member"));
         }
-        // Check nodes without a role too, unlike the usual capability check: an old node cannot parse a handshake with a credential.
-        self.layout.require_on_all_nodes(Capability::Roster).map_err(DomainError::from)?;
         Ok(roster)
     }
 

@@ -96,7 +96,7 @@ impl Admin {
         let merged = merged.filter(|merged| required.iter().all(|key| merged.is_removed(*key)));
         if let Some(merged) = &merged {
             self.check_revocations(&roster, merged)?;
-            self.check_key_change(Some(&*roster), merged)?;
+            crate::encryption::check_key_change(Some(&*roster), merged)?;
             removed.keys.retain(|key| merged.is_removed(*key));
             removed.new_generation =
                 Some(merged.key_state().newest).filter(|new| *new > roster.key_state().newest);

@@ -9,7 +9,6 @@ use crate::action::is_read_only;
 use crate::health::removed_gateway_can_reach_quorum;
 use crate::state::AdminCaller;
 use crate::{Admin, AdminError, AdminResult, Call};
-use hayloft_common::capability::{Capability, list_members};
 use hayloft_gateway_data::control::confirmations::Item;
 use hayloft_proto::admin::{ConfirmReview, Endpoint, NextStep, ReviewInfo};
 use hayloft_proto::roster::Review;
@@ -85,18 +84,11 @@ impl Admin {
     pub(crate) async fn review_info(&self, caller: &AdminCaller) -> AdminResult<ReviewInfo> {
         caller.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
-        let upgrade_warning =
-            self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
-                format!(
-                    "Gateways of release 0.3 ignore the pause, so stop or upgrade them. Not upgraded: {}.",
-                    list_members(&refusal.members)
-                )
-            });
         Ok(ReviewInfo {
             is_open: true,
             pauses_clients: review.pauses_clients,
             items: all.iter().map(|entry| entry.to_api(review)).collect(),
-            warnings: Vec::from_iter(upgrade_warning),
+            warnings: Vec::new(),
         })
     }
 

@@ -1,7 +1,6 @@
 //! Checks whether the cluster can start requiring signed layouts, and reports new gateways that no existing gateway has confirmed yet.
 
 use crate::{Admin, AdminError, AdminResult};
-use hayloft_common::capability::Capability;
 use hayloft_proto::admin::NextStep;
 use hayloft_proto::machines::unused_invitations;
 use hayloft_proto::roster::{Invited, MemberRole, RosterMember};
@@ -12,8 +11,7 @@ impl Admin {
         if self.trust().requires_signatures() {
             return Vec::new();
         }
-        let upgrade = self.layout.require_on_all_nodes(Capability::Signatures).err();
-        let mut obstacles = Vec::from_iter(upgrade.map(|refusal| format!("{refusal}.")));
+        let mut obstacles = Vec::new();
         let Some(roster) = self.trust().roster().filter(|roster| roster.is_secret_retired()) else {
             obstacles.push("The cluster accepts rpc_secret. Convert it with `hayloft init --existing`, then with `--finish`.".into());
             return obstacles;
@@ -66,8 +64,7 @@ impl Admin {
 
     pub(crate) fn signature_step(&self) -> Option<NextStep> {
         (!self.trust().requires_signatures() && self.signature_obstacles().is_empty()).then(|| NextStep {
-            text: "Any storage node or bridge can still announce a false layout. Once you no longer need to go back to release 0.3, \
-                   require signed layouts. That needs the recovery key."
+            text: "Any storage node or bridge can still announce a false layout. Require signed layouts. That needs the recovery key."
                 .to_owned(),
             commands: vec!["hayloft require-signatures".to_owned()],
         })

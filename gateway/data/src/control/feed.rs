@@ -6,7 +6,6 @@ use crate::error::DomainError;
 use crate::feed::{Cursor, Shard};
 use crate::rows::all;
 use hayloft_common::boxed;
-use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::BucketRow;
 use hayloft_common::schema::setting::FeedRecord;
@@ -26,7 +25,6 @@ impl Control {
     pub async fn open_feed(&self, bucket: BucketId) -> Result<Vec<Cursor>, DomainError> {
         let (row, settings) = tokio::try_join!(self.bucket_row(bucket), self.read_settings(bucket))?;
         if settings.row.document(FEED).is_none() {
-            self.require(Capability::ChangeFeed)?;
             self.set_record(bucket, FEED, &FeedRecord::default()).await?;
         }
         all(Shard::all(&row).map(|shard| self.rows.feed.open(shard)).collect()).await

@@ -15,11 +15,11 @@ use crate::error::{DomainError, DomainResult};
 use hayloft_common::boxed;
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::TARGETS;
 use hayloft_common::schema::setting::{
     self, BucketEncryption, DefaultClass, Lifecycle, Notification, Origin, Setting,
 };
+use hayloft_common::schema::{SettingsRow, StorageClass};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -85,14 +85,12 @@ impl Control {
 
     /// Fails if [`Control::set_setting`] would refuse this value because a cluster member runs too old a release. One round trip.
     pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> DomainResult<()> {
-        self.require(Capability::BucketSettings)?;
         let stored = self.read_settings(bucket).await?;
         self.check_capability(&stored.row, S::NUMBER, value.requirement())
     }
 
     /// Checks that all cluster members support the capability that a new value needs. The check is waived if the stored value
-    /// needs the same capability, because older gateways already cannot use that value. An operator can therefore remove a
-    /// migration origin while an older gateway is connected.
+    /// needs the same capability, because older gateways already cannot use that value.
     fn check_capability(
         &self,
         stored: &SettingsRow,
@@ -102,16 +100,23 @@ impl Control {
         let Some(requirement) = needed else { return Ok(()) };
         let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
         let is_in_use = in_use.is_some_and(|in_use| in_use.capability == requirement.capability);
-        // Clients write all lifecycle rules at once, so an existing transition must not block other changes while coding is off.
-        let keeps_transitions = is_in_use && number == Lifecycle::NUMBER;
-        if requirement.capability == Capability::Shares && !keeps_transitions {
-            self.require_coding()?;
-        }
         let Err(refusal) = self.rows.store.require(requirement.capability) else { return Ok(()) };
         if is_in_use {
             return Ok(());
         }
         Err(UpgradeRequired { requirement, ..refusal }.into())
+    }
+
+    /// Refuses a setting that asks for the coded class while erasure coding is off.
+    fn check_coding(&self, number: u16, current: &Settings, next: &Settings) -> DomainResult<()> {
+        let has_transitions = |settings: &Settings| matches!(settings.get::<Lifecycle>(), Ok(Some(rules)) if rules.has_transitions());
+        let needs_coding = match number {
+            // Clients write all lifecycle rules at once, so an existing transition must not block other changes.
+            Lifecycle::NUMBER => has_transitions(next) && !has_transitions(current),
+            DefaultClass::NUMBER => next.default_class()? == StorageClass::Coded,
+            _ => false,
+        };
+        if needs_coding { self.require_coding() } else { Ok(()) }
     }
 
     /// Writes a setting in its stored format, or deletes it; other gateways follow when they refresh their cache. Two round trips.
@@ -122,7 +127,6 @@ impl Control {
         number: u16,
         document: Option<Vec<u8>>,
     ) -> DomainResult<()> {
-        self.require(Capability::BucketSettings)?;
         let document = document.filter(|json| !is_empty_notification(number, json));
         let current = self.read_settings(bucket).await?;
         let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
@@ -135,6 +139,7 @@ impl Control {
         }
         self.overwrite(register, document);
         let mut next = Settings::from(settings);
+        self.check_coding(number, &current, &next)?;
         current.check_change(&next)?;
         if number == BucketEncryption::NUMBER
             && let Some(setting) = next.get::<BucketEncryption>()?

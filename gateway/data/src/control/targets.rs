@@ -77,9 +77,6 @@ impl Control {
     /// concurrent change of a different target has replaced it.
     #[boxed]
     pub async fn set_target(&self, name: &str, target: Option<Target>) -> Result<(), DomainError> {
-        if let Some(target) = &target {
-            self.require(target.capability())?;
-        }
         let _guard = self.target_changes.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             let mut targets = self.targets().await?;

@@ -7,7 +7,6 @@ use super::Control;
 use super::confirmations::Item;
 use crate::error::{DomainError, DomainResult};
 use hayloft_common::boxed;
-use hayloft_common::capability::Capability;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{AdminTokenRow, Row as _};
@@ -69,7 +68,6 @@ impl Control {
     /// Creates a token. Returns it with its bearer string, which cannot be recovered later.
     #[boxed]
     pub async fn create_admin_token(&self, new: TokenChange) -> DomainResult<(AdminTokenRow, String)> {
-        self.require(Capability::AdminTokens)?;
         let (id, secret) =
             (hex::encode(self.rows.env.random_bytes::<12>()), self.rows.env.random_bytes::<32>());
         let (text, stamp) = (hex::encode(secret), self.rows.clock.next());
@@ -123,7 +121,6 @@ impl Control {
     /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
     #[boxed]
     pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> DomainResult<()> {
-        self.require(Capability::AdminTokens)?;
         // The session's expiry is the last-writer-wins timestamp, so the latest expiry wins regardless of write order.
         let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
         let row = AdminTokenRow {
@@ -142,9 +139,6 @@ impl Control {
     /// Whether [`Control::sign_out`] has ended that session. One round trip, not cached, so that a sign-out takes effect at once.
     #[boxed]
     pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> DomainResult<bool> {
-        if self.require(Capability::AdminTokens).is_err() {
-            return Ok(false);
-        }
         let row: Option<AdminTokenRow> = self.control_row(sign_out_id(user, nonce).as_bytes()).await?;
         Ok(row.is_some_and(|row| row.expires_ms.value >= Some(until_secs.saturating_mul(1000))))
     }

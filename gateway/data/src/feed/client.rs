@@ -6,7 +6,6 @@ use crate::invalidation::Tracker;
 use crate::store::feed::Pages;
 use crate::store::{Store, row_bytes};
 use hayloft_common::boxed;
-use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::planted::PlantedBugs;
@@ -90,11 +89,7 @@ impl Feed {
 
     /// As [`Feed::open`], for a caller that has seen watermarks which may have reached only a minority of replicas.
     pub(super) async fn open_above(&self, shard: Shard, seen: Watermarks) -> Result<Cursor, DomainError> {
-        let current = self.raise(shard, seen).await;
-        if !current.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
-            self.store.require(Capability::ChangeFeed)?;
-        }
-        let (marks, newest) = current?;
+        let (marks, newest) = self.raise(shard, seen).await?;
         // An odd generation means open. Write it even if the feed appears open, because it may be open on only a minority of replicas.
         let raised = Watermarks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;

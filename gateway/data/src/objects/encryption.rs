@@ -6,7 +6,6 @@
 use super::Objects;
 use super::types::{EncryptionStatus, ObjectHead};
 use crate::error::{DomainError, DomainResult};
-use hayloft_common::capability::Capability;
 use hayloft_common::crypt::{CustomerKey, KeyCheck};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{Encryption, ObjectData, ObjectMetadata, ObjectVersion};
@@ -84,9 +83,8 @@ impl ObjectHead {
 }
 
 impl Objects {
-    /// The mode for a new object or upload with this key. Fails while some member of the cluster is too old to read such objects.
+    /// The mode for a new object or upload with this key.
     pub fn customer_encryption(&self, key: &CustomerKey) -> DomainResult<Encryption> {
-        self.rows.store.require(Capability::ServerSideEncryption)?;
         Ok(Encryption::Customer(key.check(self.rows.env.random_bytes())))
     }
 

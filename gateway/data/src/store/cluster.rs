@@ -30,7 +30,7 @@ use hayloft_proto::message::Message;
 use hayloft_proto::message::block::{GetSlice, PutBlock, PutWhole, ReportBlock};
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadFolders, ReadFoldersReply, ReadRange,
-    ReadRangeReply, ReadRow, ReadRowReply, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
+    ReadRangeReply, ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
 use hayloft_proto::quorum::cas::{self, CasCause, CasError, Operation, StepOutcome};
 use hayloft_proto::quorum::k2v::K2v;
@@ -43,14 +43,10 @@ use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Block writes still pending to one slow node (stragglers) may hold at most the block memory divided by this value.
 const STRAGGLER_DIVISOR: usize = 12;
-
-/// How long a node that rejected a message as unsupported is assumed not to support it.
-const UNSUPPORTED_RETRY: Duration = Duration::from_mins(1);
 
 /// The storage nodes of a cluster.
 pub struct ClusterStore {
@@ -60,8 +56,6 @@ pub struct ClusterStore {
     feeds: ClusterFeeds,
     local_reader: LocalBlockReader,
     key_exposure: KeyExposure,
-    /// When to try `put_single_block_object` again, in seconds. A node of release 0.1 does not support it.
-    single_block_retry_at: AtomicU64,
 }
 
 impl ClusterStore {
@@ -72,15 +66,7 @@ impl ClusterStore {
         let feeds = ClusterFeeds::new(cluster.clone());
         let local_reader = LocalBlockReader::default();
         cluster.pool().cache().reset(config.cache);
-        Self {
-            cluster,
-            relay,
-            k2v,
-            feeds,
-            local_reader,
-            key_exposure: KeyExposure::default(),
-            single_block_retry_at: AtomicU64::new(0),
-        }
+        Self { cluster, relay, k2v, feeds, local_reader, key_exposure: KeyExposure::default() }
     }
 
     async fn check_space(&self, placement: &Hash, rows: &[RowBytes]) -> Result<(), StoreError> {
@@ -148,16 +134,6 @@ fn newest(reply: &WriteRowsReply) -> Option<Stamp> {
         RowOutcome::Written | RowOutcome::TooLarge => None,
     };
     reply.outcomes.iter().filter_map(stamp).max()
-}
-
-fn is_unsupported(error: &RpcError) -> bool {
-    matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. })
-}
-
-/// A node too old to know a table has no rows in it.
-fn empty_if_unknown_table(error: &RpcError) -> Option<ReadRowReply> {
-    let is_unreadable = matches!(error, RpcError::Remote { code: RemoteCode::BadRequest, .. });
-    is_unreadable.then_some(ReadRowReply { row: None, evidence: None })
 }
 
 /// Sends `message` to a read quorum of `placement`.
@@ -305,9 +281,7 @@ impl Store for ClusterStore {
     }
 
     fn decides_reads(&self) -> bool {
-        // Nodes before 0.3, which brought staged rows, cannot decode the accept of a read.
         self.cluster.consistency_mode() == ConsistencyMode::Consistent
-            && self.require(Capability::StagedRows).is_ok()
     }
 
     async fn write_rows(
@@ -365,12 +339,7 @@ impl Store for ClusterStore {
     fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
         let placement = placement_hash_of(&request.partition_key);
         let layout_at_read = LayoutAtRead::new(&self.cluster, placement);
-        let is_newer_table = request.table.capability().is_some();
-        let read = quorum::read_early(&self.cluster, placement, request);
-        Box::new(PendingRow {
-            layout_at_read,
-            read: if is_newer_table { read.substituting(empty_if_unknown_table) } else { read },
-        })
+        Box::new(PendingRow { layout_at_read, read: quorum::read_early(&self.cluster, placement, request) })
     }
 
     async fn read_nearest_row(&self, request: ReadRow) -> Result<StoredRow, StoreError> {
@@ -427,9 +396,7 @@ impl Store for ClusterStore {
     }
 
     fn is_single_node(&self) -> bool {
-        let now = self.cluster.env().now().as_secs();
         self.cluster.layout().current.storage_nodes().len() == 1
-            && now >= self.single_block_retry_at.load(Ordering::Relaxed)
     }
 
     async fn put_single_block_object(
@@ -465,13 +432,7 @@ impl Store for ClusterStore {
                 None => Put::Done([reply.feed].into_iter().collect()),
             })),
             Err(error) if error.maybe_executed() => Err(StoreError::Unavailable(error.to_string())),
-            Err(error) => {
-                if is_unsupported(&error) {
-                    let retry_at = self.cluster.env().now() + UNSUPPORTED_RETRY;
-                    self.single_block_retry_at.store(retry_at.as_secs(), Ordering::Relaxed);
-                }
-                Ok(None)
-            }
+            Err(_) => Ok(None),
         }
     }
 

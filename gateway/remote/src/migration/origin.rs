@@ -68,7 +68,6 @@ pub async fn set(
     origin: Origin,
     dry_run: bool,
 ) -> Result<BucketOrigin, MigrationError> {
-    gateway.control.require_for(bucket.id(), &origin).await?;
     let remote = gateway.overlay.connect(&origin)?;
     // Check this before reading any object: a bucket that is its own origin would forward each request to itself forever.
     if remote.hayloft_bucket_id().await? == Some(bucket.id().to_string()) {

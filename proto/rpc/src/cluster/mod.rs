@@ -30,7 +30,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::boxed;
-use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
+use hayloft_common::capability::{Capability, OLDEST_ADMITTED, UpgradeRequired};
 use hayloft_common::crypt::{KeyState, Keys, Rejection};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -204,8 +204,8 @@ impl Cluster {
     /// Whether a capability may be used now, or which members must be upgraded first. It sends no message, and a member whose
     /// release is unknown does not block.
     pub fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
-        // Releases that predate signatures cannot connect once signatures are required, so any report of such a member is false.
-        if capability.since() <= Capability::Signatures.since() && self.pool.trust().requires_signatures() {
+        // The handshake refuses the members that lack a retired capability.
+        if capability.since() <= OLDEST_ADMITTED {
             return Ok(());
         }
         let has_role = |node| self.layout.load().has_role(node);
@@ -217,11 +217,9 @@ impl Cluster {
         }
     }
 
-    /// Whether no storage node is known to be too old for this table. Old gateways are ignored.
-    pub fn all_support(&self, table: TableId) -> bool {
-        let refusal = table.capability().and_then(|capability| self.require(capability).err());
-        let is_gateway = |member: &OldMember| matches!(member, OldMember::Gateway { .. });
-        refusal.is_none_or(|refusal| refusal.members.iter().all(is_gateway))
+    #[deprecated = "every storage node knows every table"]
+    pub fn all_support(&self, _: TableId) -> bool {
+        true
     }
 
     pub fn consistency_mode(&self) -> ConsistencyMode {

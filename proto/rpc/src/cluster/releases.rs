@@ -10,8 +10,7 @@ use std::net::SocketAddr;
 
 /// The first release that speaks each protocol version. A release that adds a capability for gateways raises the protocol version, because that
 /// is all that a gateway reports about itself.
-const PROTOCOLS: &[(u16, Release)] =
-    &[(1, Release(0, 1)), (2, Release(0, 3)), (3, Release(0, 4)), (4, Release(0, 6))];
+const PROTOCOLS: &[(u16, Release)] = &[(3, Release(0, 4)), (4, Release(0, 6))];
 
 /// Whether every program that speaks this protocol is of `release` or later.
 fn protocol_implies_release(protocol: u16, release: Release) -> bool {
@@ -134,6 +133,7 @@ impl Releases {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::capability::{OLDEST_ADMITTED, PREVIOUS_RELEASE};
 
     const LOCAL: NodeId = NodeId([0; 32]);
     const GATEWAY: NodeId = NodeId([9; 32]);
@@ -165,28 +165,34 @@ mod tests {
     }
 
     #[test]
-    fn only_known_old_nodes_with_a_role_block_a_capability() {
-        let releases = Releases::default();
-        assert!(Capability::ALL.iter().all(|capability| members_lacking(&releases, *capability).is_empty()));
-        node(&releases, 1, "0.3.0");
-        node(&releases, 2, "unknown");
-        let id = node(&releases, 3, "0.2.1");
-        let old = [OldMember::Node { id, host: "host3".into(), version: "0.2.1".into() }];
-        assert_eq!(members_lacking(&releases, Capability::BucketSettings), []);
-        assert_eq!(members_lacking(&releases, Capability::ForgetNode), old);
-        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), old);
-        assert_eq!(releases.members_lacking(Capability::ForgetNode, LOCAL, |node| node != id), []);
-        node(&releases, 3, "0.3.0");
-        assert_eq!(members_lacking(&releases, Capability::ForgetNode), []);
+    fn the_oldest_protocol_is_that_of_the_previous_release() {
+        let of_previous = PROTOCOLS.iter().rfind(|(_, first)| *first <= PREVIOUS_RELEASE);
+        assert_eq!(of_previous, Some(&(crate::PROTOCOL_MIN, OLDEST_ADMITTED)));
     }
 
     #[test]
-    fn a_gateway_lacks_only_the_capabilities_of_later_releases() {
+    fn only_known_old_nodes_with_a_role_block_a_capability() {
         let releases = Releases::default();
-        releases.gateway_connected(0, GATEWAY, 2, "192.0.2.9:1");
-        for (capability, lacks) in [(Capability::ChangeFeed, false), (Capability::TargetOptions, true)] {
-            assert_eq!(releases.gateway_lacks(GATEWAY, capability), lacks);
-            assert_eq!(members_lacking(&releases, capability).len(), usize::from(lacks));
+        assert!(Capability::ALL.iter().all(|capability| members_lacking(&releases, *capability).is_empty()));
+        node(&releases, 1, "0.6.0");
+        node(&releases, 2, "unknown");
+        let id = node(&releases, 3, "0.5.1");
+        let old = [OldMember::Node { id, host: "host3".into(), version: "0.5.1".into() }];
+        assert_eq!(members_lacking(&releases, Capability::PointReads), []);
+        assert_eq!(members_lacking(&releases, Capability::FolderSkipping), old);
+        assert_eq!(members_lacking(&releases, Capability::KeyTrusts), old);
+        assert_eq!(releases.members_lacking(Capability::FolderSkipping, LOCAL, |node| node != id), []);
+        node(&releases, 3, "0.6.0");
+        assert_eq!(members_lacking(&releases, Capability::FolderSkipping), []);
+    }
+
+    #[test]
+    fn a_gateway_of_the_previous_protocol_lacks_the_new_capabilities() {
+        let releases = Releases::default();
+        for (protocol, lacks) in [(crate::PROTOCOL_MAX, false), (crate::PROTOCOL_MIN, true)] {
+            releases.gateway_connected(0, GATEWAY, protocol, "192.0.2.9:1");
+            assert_eq!(releases.gateway_lacks(GATEWAY, Capability::KeyTrusts), lacks);
+            assert_eq!(members_lacking(&releases, Capability::KeyTrusts).len(), usize::from(lacks));
         }
     }
 
@@ -194,33 +200,33 @@ mod tests {
     fn an_old_gateway_blocks_until_its_last_connection_ends() {
         let releases = Releases::default();
         releases.gateway_connected(0, NodeId([8; 32]), crate::PROTOCOL_MAX, "192.0.2.8:1");
-        releases.gateway_connected(1, GATEWAY, 1, "192.0.2.9:1");
-        releases.gateway_connected(2, GATEWAY, 1, "[::ffff:192.0.2.9]:2");
+        releases.gateway_connected(1, GATEWAY, 3, "192.0.2.9:1");
+        releases.gateway_connected(2, GATEWAY, 3, "[::ffff:192.0.2.9]:2");
         assert_eq!(releases.connected_gateways().len(), 1);
-        assert_eq!(members_lacking(&releases, Capability::ForgetNode), []);
+        assert_eq!(members_lacking(&releases, Capability::FolderSkipping), []);
         for connection in [1, 2] {
             let old = OldMember::Gateway { id: GATEWAY, host: "192.0.2.9".into() };
-            assert_eq!(members_lacking(&releases, Capability::OriginOptions), [old]);
+            assert_eq!(members_lacking(&releases, Capability::KeyTrusts), [old]);
             releases.disconnected(connection);
         }
-        assert_eq!(members_lacking(&releases, Capability::OriginOptions), []);
+        assert_eq!(members_lacking(&releases, Capability::KeyTrusts), []);
     }
 
     #[test]
     fn a_gateway_that_several_nodes_report_is_named_once_by_its_host() {
         let releases = Releases::default();
         let seen =
-            |address: Option<&str>| OldGateway { id: GATEWAY, protocol: 1, address: address.map(Into::into) };
-        let nodes = [1, 2, 3].map(|n| node(&releases, n, "0.3.0"));
+            |address: Option<&str>| OldGateway { id: GATEWAY, protocol: 3, address: address.map(Into::into) };
+        let nodes = [1, 2, 3].map(|n| node(&releases, n, "0.6.0"));
         for (id, address) in nodes.into_iter().zip([Some("192.0.2.2"), None, Some("192.0.2.2")]) {
             releases.record_gateways(id, vec![seen(address)]);
         }
         let old = OldMember::Gateway { id: GATEWAY, host: "host2".into() };
-        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), [old]);
+        assert_eq!(members_lacking(&releases, Capability::KeyTrusts), [old]);
         for id in nodes {
-            assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies).len(), 1);
+            assert_eq!(members_lacking(&releases, Capability::KeyTrusts).len(), 1);
             releases.record_gateways(id, Vec::new());
         }
-        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), []);
+        assert_eq!(members_lacking(&releases, Capability::KeyTrusts), []);
     }
 }

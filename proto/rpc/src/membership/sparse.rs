@@ -7,14 +7,11 @@ use super::journal::{Cursor, Entries, Entry};
 use super::neighbours::neighbours;
 use super::overlay::Link;
 use super::{INTERVAL, Membership};
-use hayloft_common::capability::Release;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Progress;
 use hayloft_common::planted::PlantedBug;
 use std::time::Duration;
 
-/// The first release that understands a [`Cursor`].
-const FIRST_RELEASE: Release = Release(0, 3);
 /// The interval between exchanges with a random node. These reconnect groups of nodes that no longer have a neighbour link between them.
 const EXPLORE_INTERVAL: Duration = Duration::from_mins(1);
 /// The interval between updates of the progress counters that only operators read.
@@ -91,18 +88,15 @@ impl Membership {
         round.into_iter().collect()
     }
 
-    /// The other storage nodes in order of id, and whether the cluster is large and new enough for sparse gossip.
+    /// The other storage nodes in order of id, and whether the cluster is large enough for sparse gossip.
     fn other_nodes(&self) -> (Vec<NodeId>, bool) {
-        let is_old = |program: &str| Release::of(program).is_some_and(|release| release < FIRST_RELEASE);
-        let mut nodes: Vec<(NodeId, bool)> =
-            self.peers.lock().values().map(|info| (info.id, is_old(&info.program))).collect();
-        nodes.retain(|(node, _)| !self.is_forgotten(*node));
+        let mut nodes: Vec<NodeId> = self.peers.lock().values().map(|info| info.id).collect();
+        nodes.retain(|node| !self.is_forgotten(*node));
         // After a restart the layout shows the cluster's size before gossip does.
         let layout_size = self.cluster.layout().current.nodes.len();
         let size = layout_size.max(nodes.len() + usize::from(self.local_state.is_some()));
-        let is_large = size > self.cluster.pool().sparse().above && !nodes.is_empty();
-        let is_sparse = is_large && nodes.iter().all(|(_, is_old)| !is_old);
-        (nodes.into_iter().map(|(node, _)| node).collect(), is_sparse)
+        let is_sparse = size > self.cluster.pool().sparse().above && !nodes.is_empty();
+        (nodes, is_sparse)
     }
 
     /// Brings the journal's entries about this node up to date.

@@ -1,5 +1,5 @@
 //! NAT traversal: relays a connection to a node that accepts no inbound connections (`common/docs/membership.md`, "Bridges").
-//! Nodes before 0.3 know none of these messages, and nodes before 0.5 do not punch holes.
+//! Nodes before 0.5 do not punch holes.
 //!
 //! A *bridge* is a storage node that both ends can reach, and that relays their connection.
 

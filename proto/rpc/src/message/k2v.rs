@@ -1,8 +1,7 @@
-//! The RPC messages of K2V, the key-value API: inserts, reads, listings of partition keys, and watches for long polls.
+//! The RPC messages of K2V, the key-value API: reads, listings of partition keys, and watches for long polls.
 //!
 //! Only [`crate::quorum::k2v`] (on gateways) and the storage nodes use these messages:
-//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Release 0.1 gateways send [`InsertK2v`] to one replica of the items'
-//!   partitions, which assigns the dots, commits, and replicates the merged rows to write quorums before it replies.
+//! - Gateways write rows to all replicas (`WriteRows`, mode `Put`).
 //! - Reads go to read quorums, whose answers are merged: [`ReadK2vItems`], [`ReadK2vRange`].
 //! - [`ReadK2vIndex`] and [`ReadK2vTotals`] go to all nodes, because a bucket's partition keys are spread over all of them.
 //! - [`WatchK2v`] registers watches at a node, and [`PollK2v`] waits for them. A watch is only a wake-up: the gateway then reads from a quorum.
@@ -29,8 +28,7 @@ pub struct K2vInsert {
     pub value: Option<bytes::Bytes>,
 }
 
-/// Writes items of partition keys that the node holds. Durable on write quorums when answered. A retry may store a value twice, as concurrent
-/// values.
+/// No node serves this message, which only gateways of release 0.1 sent. Its number stays reserved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InsertK2v {
     pub bucket: BucketId,
@@ -38,7 +36,7 @@ pub struct InsertK2v {
     pub items: Vec<K2vInsert>,
 }
 
-/// The maximum number of items in one [`InsertK2v`], and of sort keys in one [`ReadK2vItems`].
+/// The maximum number of sort keys in one [`ReadK2vItems`].
 pub const MAX_K2V_INSERTS: usize = 1000;
 
 /// Why an item was not written.

@@ -235,7 +235,7 @@ pub struct DiskDetail {
     pub obstacle: Option<String>,
 }
 
-/// Asks for everything that the cluster's health is computed from. Nodes before 0.3 only answer [`ReadStatus`].
+/// Asks for everything that the cluster's health is computed from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadReport {}
 
@@ -271,7 +271,7 @@ pub struct NodeReport {
     /// Its last finished verification found unreadable versions whose loss an operator has acknowledged.
     #[serde(default)]
     pub has_acknowledged_losses: bool,
-    /// The state of the node's recovery points. Nodes up to release 0.3 omit it.
+    /// The state of the node's recovery points.
     #[serde(default)]
     pub recovery: Option<RecoverySummary>,
     /// `None` unless the node's host has set a limit or wants to leave.
@@ -434,7 +434,7 @@ impl Serialize for PeerLink {
     }
 }
 
-/// Asks for a node's traffic with other zones. Nodes up to 0.3 do not support this message.
+/// Asks for a node's traffic with other zones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBandwidth {}
 
@@ -472,13 +472,13 @@ pub struct GatewayInfo {
     pub start_peers: Vec<String>,
 }
 
-/// Tells a storage node that a gateway is running. Nodes before 0.3 do not support this message.
+/// Tells a storage node that a gateway is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnounceGateway {
     pub info: GatewayInfo,
     /// Its latest samples.
     pub traffic: TrafficSamples,
-    /// The gateway's transfer rates and limits. Gateways up to release 0.3 omit them.
+    /// The gateway's transfer rates and limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<BandwidthReport>,
 }
@@ -489,7 +489,7 @@ pub struct DeregisterGateway {
     pub info: GatewayInfo,
 }
 
-/// Asks for the gateways that have announced themselves. Nodes before 0.3 do not support this message.
+/// Asks for the gateways that have announced themselves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListGateways {
     pub with_traffic: bool,
@@ -507,7 +507,6 @@ pub struct GatewayRecord {
 }
 
 /// Merges the sender's encoded roster into the receiver's, durably, and answers with the result. `None` stands for no roster.
-/// Nodes before 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncRoster {
     pub roster: Option<ByteBuf>,
@@ -522,7 +521,7 @@ pub struct MergeRoster {
     pub held: BTreeSet<Hash>,
 }
 
-/// Asks for a node's committed and accepted layouts. Nodes up to 0.3 do not support this message.
+/// Asks for a node's committed and accepted layouts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLayout {}
 

@@ -143,7 +143,7 @@ impl HourlyPoints {
     }
 }
 
-/// Lists the node's points. Nodes up to 0.3 know none of the messages in this module.
+/// Lists the node's points.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRecovery {}
 

@@ -111,7 +111,7 @@ pub struct ReadRange {
     pub to: Option<serde_bytes::ByteBuf>,
     /// The maximum number of rows. The node may return fewer, with `next`.
     pub limit: u32,
-    /// The maximum number of tombstones that the node may omit and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
+    /// The maximum number of tombstones that the node may omit and report as [`OmittedRun`]s.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub omit: u32,
 }

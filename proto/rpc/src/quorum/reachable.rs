@@ -83,7 +83,7 @@ fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
 
 /// The replies of the reachable replicas for `placement_hash`: at least one, and at most a read quorum.
 ///
-/// If a node answers `message` with `NotReady`, the `stale` request is sent as a fallback. Release 0.3 does not support the fallback.
+/// If a node answers `message` with `NotReady`, the `stale` request is sent as a fallback.
 pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
     cluster: &Cluster,
     placement_hash: Hash,

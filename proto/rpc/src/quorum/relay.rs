@@ -15,7 +15,6 @@
 //! reference, unless another node fails or is overdue.
 
 use crate::cluster::Cluster;
-use crate::error::{RemoteCode, RpcError};
 use crate::message::block::{PassBlock, PutBlock, ReferBlocks};
 use crate::message::table::RowBytes;
 use crate::quorum::calls::{self, Call};
@@ -303,11 +302,6 @@ impl Relay {
                 Err(error) if error.is_conflict() => return false,
                 Err(error) => {
                     tracing::debug!(node = %node.short(), %error, "cannot relay a block");
-                    if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
-                        // A node of an earlier release stores blocks, but cannot relay them.
-                        pending.push(node);
-                        calls.push(send(node));
-                    }
                     pending.extend(&others);
                     calls.extend(others.drain(..).map(send));
                 }

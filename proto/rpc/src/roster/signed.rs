@@ -5,7 +5,7 @@
 use super::trust::Trust;
 use super::{Authority, MemberRole, Roster, SigningKey, key};
 use crate::message::{self, membership::PeerInfo};
-use hayloft_common::capability::{Capability, Release};
+use hayloft_common::capability::{OLDEST_ADMITTED, Release};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Endorsement, Progress, Signature, Signed, StagedChanges};
@@ -41,11 +41,11 @@ impl Claim {
         Self::Progress(Progress { signature: None, ..*progress })
     }
 
-    /// Rejects peer info that is oversized or claims a release that predates signatures. The latter would disable features cluster-wide.
+    /// Rejects peer info that is oversized or claims a release that cannot connect. The latter would disable features cluster-wide.
     fn is_plausible(&self) -> bool {
         let Self::Peer(info) = self else { return true };
         message::encode(info).len() <= MAX_PEER_INFO
-            && Release::of(&info.program).is_none_or(|release| release >= Capability::Signatures.since())
+            && Release::of(&info.program).is_none_or(|release| release >= OLDEST_ADMITTED)
     }
 
     fn bytes(&self, authority: Authority) -> Vec<u8> {

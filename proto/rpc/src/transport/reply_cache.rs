@@ -13,15 +13,13 @@ use std::sync::Arc;
 
 /// A shorter reply takes about one packet anyway.
 const MIN_REPLY_BYTES: usize = 1536;
-/// The first protocol version whose nodes skip fields that they do not know.
-const LENIENT_PROTOCOL: u16 = 2;
 /// The msgpack markers of a request without and with the hash, and of the hash.
 const TWO_FIELDS: u8 = 0x92;
 const THREE_FIELDS: u8 = 0x93;
 const HASH_MARKER: [u8; 2] = [0xc4, 32];
 
-pub(super) fn applies(method: u16, protocol: u16) -> bool {
-    method == ReadRow::METHOD && protocol >= LENIENT_PROTOCOL
+pub(super) fn applies(method: u16) -> bool {
+    method == ReadRow::METHOD
 }
 
 /// The hash of the reply that the sender of `request` has already.

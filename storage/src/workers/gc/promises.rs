@@ -76,13 +76,7 @@ pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Res
     let (mut from, mut count) = (Vec::new(), 0);
     loop {
         let request = ReadPromises { partition, from };
-        let reply = match pull::call_peer(node, source, &request).await {
-            // An older release has no promises.
-            Err(WorkerError::Rpc(RpcError::Remote { code: RemoteCode::Unsupported, .. })) => {
-                return Ok(count);
-            }
-            reply => reply?,
-        };
+        let reply = pull::call_peer(node, source, &request).await?;
         let next = reply.next.map(serde_bytes::ByteBuf::into_vec);
         let entries: Vec<(Bytes, Bytes)> =
             reply.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into())).collect();

@@ -49,12 +49,8 @@ async fn exchange(
 ) -> Result<(), RpcError> {
     let rounds = node.control.layout_store.rounds(nodes.iter().copied()).await;
     let request = ExchangeRounds { rounds, advance };
-    match node.control.cluster.call(peer, &request, Body::empty(), CALL_DEADLINE).await {
-        Ok((peer_rounds, _)) => merge(node, &peer_rounds, false).await,
-        // Release 0.3 keeps no rounds.
-        Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    let (peer_rounds, _) = node.control.cluster.call(peer, &request, Body::empty(), CALL_DEADLINE).await?;
+    merge(node, &peer_rounds, false).await
 }
 
 /// Fails if this node or `peer` was rolled back. The rolled-back node detects this in the exchange, and stops serving its rows.

@@ -370,10 +370,6 @@ async fn load_tombstones(
                 obsolete.push(queued);
                 continue;
             }
-            // A node that does not know this table cannot confirm, and may hold a newer row.
-            if !node.control.cluster.all_support(table) {
-                continue;
-            }
             // K2V pollers that were offline must still see the deletion.
             let age_ms = u128::from((now_us / 1000).saturating_sub(queued.1.queued_ms));
             if table == TableId::K2vItem && age_ms < k2v_delay {

@@ -12,7 +12,6 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::planted::PlantedBug;
-use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::message::sync::{HaveBlocks, ReadIncomplete};
 use hayloft_proto_rpc::roster::MemberRole;
 use hayloft_proto_rpc::transport::body::Body;
@@ -30,12 +29,8 @@ pub(crate) async fn complete_on_replicas(
     let replicas = |partition: &Partition| layout.current.nodes_of(*partition).unwrap_or_default();
     let query_peer = async |replica: NodeId| {
         let cluster = &node.control.cluster;
-        match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
-            Ok((incomplete, _)) => Some((replica, incomplete)),
-            // Release 0.3 cannot report missing blocks, so it is assumed to have none once it has finished the layout change.
-            Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Some((replica, BTreeSet::new())),
-            Err(_) => None,
-        }
+        let call = cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE);
+        call.await.ok().map(|(incomplete, _)| (replica, incomplete))
     };
     let peers: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
     let responses: BTreeMap<_, _> =

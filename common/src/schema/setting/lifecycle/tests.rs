@@ -114,8 +114,8 @@ fn transitions_are_due_by_age_or_date() {
     }
     let immediate = transition_at(r#""Days": 0"#);
     assert!(immediate.transitions(&object, 5));
-    assert_eq!(immediate.requirement().map(|needed| needed.capability), Some(Capability::Shares));
-    assert_eq!(rule_with("{}", r#""Expiration": {"Days": 1}"#).requirement(), None);
+    assert!(immediate.has_transitions());
+    assert!(!rule_with("{}", r#""Expiration": {"Days": 1}"#).has_transitions());
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crate::auth::sigv4::Authorization;
 use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::XmlWriter;
-use hayloft_common::capability::Capability;
 use hayloft_common::schema::setting::{
     AccessList, Acl, ObjectOwnership, OwnershipControls, Setting, Tagging, encode,
 };
@@ -57,9 +56,6 @@ pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
 pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
     let (settings, has_lock) = (initial_settings(&cx).await?, lock::is_requested(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
-    if !settings.is_empty() {
-        control.require(Capability::BucketSettings)?;
-    }
     match control.create_bucket_as(&request.key()?.id, &request.bucket).await {
         Ok(bucket) => {
             for (number, document) in settings {

@@ -9,7 +9,6 @@ use crate::s3::actions::Document;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::object_lock::of_request;
 use crate::s3::xml::XmlWriter;
-use hayloft_common::capability::Capability;
 use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::{
     Enabled, Lifecycle, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
@@ -32,14 +31,9 @@ pub(in crate::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucket>) -
     after_propagation(setting::put::<ObjectLock>(cx, bucket).await?).await
 }
 
-/// Whether CreateBucket requests Object Lock. Fails if the cluster cannot store it.
+/// Whether CreateBucket requests Object Lock.
 pub(super) fn is_requested(cx: &Context) -> S3Result<bool> {
-    let requested =
-        cx.request.header(LOCK_ENABLED_HEADER)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if requested {
-        cx.gateway.control.require(Capability::BucketSettings)?;
-    }
-    Ok(requested)
+    Ok(cx.request.header(LOCK_ENABLED_HEADER)?.is_some_and(|value| value.eq_ignore_ascii_case("true")))
 }
 
 /// Enables Object Lock on a new bucket, and the versioning that it needs.

@@ -25,7 +25,6 @@ pub(super) async fn test_destination(
     if !rules.is_enabled() || stored.is_ok_and(|stored| stored.as_ref() == Some(rules)) {
         return Ok(None);
     }
-    control.require_for(id, rules).await?;
     let targets = control.targets().await?;
     let subscriber = Subscriber { kind: SubscriberKind::Replication, target: rules.target().to_owned() };
     let destination = &subscriber.resolve(&targets, id)?.destination;

@@ -243,7 +243,7 @@ impl DeferredRowSender {
         calls::unicast(&self.cluster, epoch, node, &write).await
     }
 
-    /// Sends the rows before the block has a quorum. `None` if the node is not distant or the call fails, as it does on release 0.2.
+    /// Sends the rows before the block has a quorum. `None` if the node is not distant or the call fails.
     async fn call_early(
         &self,
         epoch: u64,

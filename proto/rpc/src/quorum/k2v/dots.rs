@@ -61,7 +61,7 @@ fn size(values: &[(u64, Option<Bytes>)]) -> usize {
 }
 
 /// One gateway's writer ID and recent writes.
-pub(super) struct Dots {
+pub struct Dots {
     env: Env,
     state: Mutex<State>,
 }
@@ -84,7 +84,7 @@ fn new_writer(env: &Env) -> WriterId {
 }
 
 impl Dots {
-    pub(super) fn new(env: Env) -> Self {
+    pub fn new(env: Env) -> Self {
         let state = Mutex::new(State::new(new_writer(&env)));
         Self { env, state }
     }

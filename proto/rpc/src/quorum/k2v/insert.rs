@@ -3,7 +3,7 @@
 
 use super::K2v;
 use super::batch_write::{CALL_BYTES, PlacedRow, write_batch};
-use super::dots;
+use super::dots::{self, Dots};
 use super::types::{Insert, K2vError};
 use crate::message::k2v::K2vRefusal;
 use crate::message::table::{RowBytes, WriteMode};
@@ -24,10 +24,14 @@ struct Writes {
     indexes: Vec<usize>,
 }
 
-impl K2v {
-    /// Writes items. On return they are durable on write quorums, except those reported as refused, which a few nodes may still have stored.
-    /// If too few nodes have space for any of them, none is sent. After any other error, some may have been written or may be written later.
-    pub async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
+impl Dots {
+    /// Assigns dots to `items`, and passes one change for each item to `write`, which returns the indexes of those that are too large.
+    pub async fn insert<F: Future<Output = Result<Vec<usize>, K2vError>>>(
+        &self,
+        bucket: BucketId,
+        items: Vec<Insert>,
+        write: impl FnOnce(Vec<K2vItemRow>) -> F,
+    ) -> Result<(), K2vError> {
         let (mut refused, mut by_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
         for (index, insert) in items.into_iter().enumerate() {
             let Insert { partition_key, sort_key, seen, value } = insert;
@@ -38,7 +42,7 @@ impl K2v {
                 refused.push((index, K2vRefusal::TooLarge));
                 continue;
             }
-            match seen.is_valid().then(|| self.dots.write(key, &seen, value)).flatten() {
+            match seen.is_valid().then(|| self.write(key, &seen, value)).flatten() {
                 Some(item) => {
                     writes.key = key;
                     writes.item.merge(&item);
@@ -56,8 +60,8 @@ impl K2v {
             indexes.push(writes.indexes);
             rows.push(K2vItemRow { bucket, partition_key, sort_key, item: writes.item });
         }
-        for row in self.write(&rows).await? {
-            self.dots.refused(&keys[row]);
+        for row in write(rows).await? {
+            self.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
         }
         if refused.is_empty() {
@@ -65,6 +69,14 @@ impl K2v {
         }
         refused.sort_by_key(|(index, _)| *index);
         Err(K2vError::Refused(refused))
+    }
+}
+
+impl K2v {
+    /// Writes items. On return they are durable on write quorums, except those reported as refused, which a few nodes may still have stored.
+    /// If too few nodes have space for any of them, none is sent. After any other error, some may have been written or may be written later.
+    pub async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
+        self.dots.insert(bucket, items, |rows| async move { self.write(&rows).await }).await
     }
 
     /// Writes changes whose dots the caller has assigned. Returns the indexes of those that would make their items too large.

@@ -27,6 +27,7 @@ mod types;
 
 pub use crate::message::k2v::{K2vCounts, K2vRefusal};
 pub use batch_write::{PlacedRow, write_batch};
+pub use dots::Dots;
 pub use hayloft_common::k2v::Item;
 pub use poll::MAX_POLL_BYTES;
 pub use range::item_of;
@@ -37,7 +38,6 @@ pub use types::{
 
 use crate::cluster::Cluster;
 use crate::quorum::stragglers::Stragglers;
-use dots::Dots;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
 use read::{Reader, Writers};

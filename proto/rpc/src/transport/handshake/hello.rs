@@ -26,8 +26,6 @@ const MAGIC: &[u8; 8] = b"HAYLOFT\n";
 const PREFIX_LEN: usize = 10;
 /// The total size of the fields that the first release sent.
 const MIN_FIELDS_LEN: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
-/// The first protocol version with signed layouts.
-const SIGNING_PROTOCOL: u16 = 3;
 /// Bytes of a verdict.
 pub const VERDICT_LEN: usize = 4;
 
@@ -236,9 +234,7 @@ impl Hello {
     /// Authenticates the peer's hello and negotiates the connection's parameters. `kind` is used only on the dialling side.
     pub fn evaluate(&self, member: &Member, session: &Session, kind: Kind) -> Result<Negotiated, Refusal> {
         let protocol = self.max.min(member.protocol.1);
-        if protocol < self.min.max(member.protocol.0)
-            || protocol < SIGNING_PROTOCOL && member.trust.requires_signatures()
-        {
+        if protocol < self.min.max(member.protocol.0) {
             return Err(Refusal::WrongProtocol);
         }
         // blake3's comparison is constant-time.

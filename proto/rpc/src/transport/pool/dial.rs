@@ -28,8 +28,6 @@ const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
 const OPEN_DEADLINE: Duration = Duration::from_secs(2);
 /// Bridges asked per attempt.
 const MAX_BRIDGES: usize = 4;
-/// The first protocol version with bridges.
-pub(super) const BRIDGE_PROTOCOL: u16 = 2;
 
 pub(super) type Connected = (Established, Route);
 
@@ -215,7 +213,6 @@ impl Inner {
             if let (State::Up(connection), Some(Route::Direct(endpoint))) =
                 (peer.slot(Kind::Small).state.get(), peer.route.lock().clone())
                 && connection.is_open()
-                && connection.protocol() >= BRIDGE_PROTOCOL
             {
                 let stats = peer.meter.stats();
                 let is_silent =

@@ -3,7 +3,7 @@
 //! on-demand connection becomes idle.
 
 use super::callbacks::await_callers;
-use super::dial::{BRIDGE_PROTOCOL, Connected};
+use super::dial::Connected;
 use super::peer::{Peer, Route, State};
 use super::punch::PunchError;
 use super::shared::Inner;
@@ -125,9 +125,7 @@ impl ConnectionKeeper {
             return Next::Stop;
         }
         let trust = pool.member.trust.clone();
-        let should_poll = self.kind == Kind::Small
-            && pool.callbacks.get().is_some()
-            && connection.protocol() >= BRIDGE_PROTOCOL;
+        let should_poll = self.kind == Kind::Small && pool.callbacks.get().is_some();
         let (on_demand, idle) = (pool.on_demand.clone(), pool.limits.sparse.idle);
         drop(pool);
         let bridge_revoked = async {

@@ -365,7 +365,7 @@ impl Pool {
                 confirmation::withdraw(&mut request.head);
             }
             let is_cached = self.role() == Role::Gateway
-                && reply_cache::applies(method, connection.protocol())
+                && reply_cache::applies(method)
                 && !confirmation::is_permitted(&request.head)
                 && self.is_distant(node);
             let lookup = is_cached.then(|| reply_cache::look_up(self.cache(), node, &mut request.head));

@@ -48,7 +48,7 @@ impl Digests {
     }
 }
 
-/// Sums all partitions of the cluster. Returns `None` if some partition's replicas are down or run release 0.3.
+/// Sums all partitions of the cluster. Returns `None` if some partition's replicas are down.
 async fn references(node: &Arc<Node>, partitions: usize) -> Option<Digest> {
     let (mut digest, mut failed) = (Digest::default(), BTreeSet::new());
     for partition in (0..partitions).map(|number| Partition(number as u16)) {

@@ -382,7 +382,6 @@ async fn differing_tables(
     let theirs: BTreeMap<TableId, RowSum> =
         theirs.totals.into_iter().map(|(table, _, sum)| (table, sum)).collect();
     let sum_of = |sums: &BTreeMap<TableId, RowSum>, table| sums.get(&table).copied().unwrap_or_default();
-    let compared = |table: &TableId| node.control.cluster.all_support(*table);
     let differs = |table: &TableId| sum_of(&ours, *table) != sum_of(&theirs, *table);
-    Ok(TableId::ALL.into_iter().filter(|table| compared(table) && differs(table)).collect())
+    Ok(TableId::ALL.into_iter().filter(differs).collect())
 }
