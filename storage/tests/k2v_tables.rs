@@ -2,13 +2,15 @@
 
 use crate::support::{BUCKET, block_on, open_fjall, scan_all, stored_rows};
 use bytes::Bytes;
+use hayloft_common::codec;
 use hayloft_common::env::Env;
-use hayloft_common::k2v::{Context, KeyRange as Keys};
+use hayloft_common::k2v::{Context, Item, KeyRange as Keys};
 use hayloft_common::schema::{K2vItemRow, Row as _, TableId};
 use hayloft_proto_rpc::message::k2v::{
     K2vEntryRow, K2vInsert, ReadK2vIndex, ReadK2vRange, ReadK2vRangeReply, Want,
 };
-use hayloft_proto_rpc::quorum::k2v::item_of;
+use hayloft_proto_rpc::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_proto_rpc::quorum::k2v::{Dots, item_of};
 use hayloft_storage::commit::{CommitQueue, Config, Job};
 use hayloft_storage::meta::memory::MemoryDisk;
 use hayloft_storage::meta::{Batch, Engine, Space, View};
@@ -27,6 +29,17 @@ fn queue(engine: &Arc<dyn Engine>) -> CommitQueue {
 fn insert(partition_key: &str, sort_key: &str, seen: Context, value: Option<&[u8]>) -> K2vInsert {
     let value = value.map(Bytes::copy_from_slice);
     K2vInsert { partition_key: partition_key.into(), sort_key: sort_key.into(), seen, value }
+}
+
+/// Writes items as a gateway does.
+async fn write_items(queue: &CommitQueue, dots: &Dots, items: Vec<K2vInsert>) {
+    let write = |changes: Vec<K2vItemRow>| async move {
+        let encode = |row| RowBytes { table: TableId::K2vItem, bytes: codec::encode(row) };
+        let job = Job::rows(WriteRows::new(WriteMode::Put, changes.iter().map(encode).collect()));
+        assert_eq!(queue.submit(job).await.unwrap().rows, vec![RowOutcome::Written; changes.len()]);
+        Ok(Vec::new())
+    };
+    dots.insert(BUCKET, items, write).await.unwrap();
 }
 
 fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> ReadK2vRangeReply {
@@ -54,8 +67,7 @@ fn items_and_their_change_log_survive_a_restart() {
             insert("p", "a", Context::new(), Some(b"1")),
             insert("p", "b", Context::new(), Some(&large)),
         ];
-        let done = queue.submit(Job::insert_k2v(BUCKET, writes)).await.unwrap();
-        assert!(done.inserted.iter().all(Result::is_ok));
+        write_items(&queue, &Dots::new(Env::real()), writes).await;
         range(&engine, &queue, "p")
     });
     block_on(async {
@@ -67,12 +79,28 @@ fn items_and_their_change_log_survive_a_restart() {
         let K2vEntryRow::Row(row) = &again.entries[0].row else { panic!("{again:?}") };
         let old = item_of(row).unwrap();
         let write = insert("p", "a", old.context(), Some(b"2"));
-        let done = queue.submit(Job::insert_k2v(BUCKET, vec![write])).await.unwrap();
-        let new = item_of(done.inserted[0].as_ref().unwrap()).unwrap();
-        let (before, after) = (old.dots().next().unwrap(), new.dots().next().unwrap());
-        assert_ne!(before.0, after.0, "a restart creates a new writer ID");
-        assert_eq!(new.values(), [Some(&Bytes::from_static(b"2"))]);
-        assert!(range(&engine, &queue, "p").position > again.position);
+        write_items(&queue, &Dots::new(Env::real()), vec![write]).await;
+        let last = range(&engine, &queue, "p");
+        let K2vEntryRow::Row(row) = &last.entries[0].row else { panic!("{last:?}") };
+        assert_eq!(item_of(row).unwrap().values(), [Some(&Bytes::from_static(b"2"))]);
+        assert!(last.position > again.position);
+    });
+}
+
+#[test]
+#[expect(deprecated, reason = "a released function")]
+fn the_queue_can_assign_dots_itself() {
+    let engine: Arc<dyn Engine> = Arc::new(MemoryDisk::new().open().unwrap());
+    block_on(async {
+        let mut items = vec![Item::new()];
+        for value in [b"1", b"2"] {
+            let write = insert("p", "a", items[items.len() - 1].context(), Some(value));
+            let done = queue(&engine).submit(Job::insert_k2v(BUCKET, vec![write])).await.unwrap();
+            items.push(item_of(done.inserted[0].as_ref().unwrap()).unwrap());
+        }
+        assert_eq!(items[2].values(), [Some(&Bytes::from_static(b"2"))]);
+        let writer = |item: &Item| item.dots().next().unwrap().0;
+        assert_ne!(writer(&items[1]), writer(&items[2]), "a restart creates a new writer ID");
     });
 }
 
@@ -91,6 +119,7 @@ fn write() -> impl Strategy<Value = Write> {
 }
 
 async fn run(engine: &Arc<dyn Engine>, queue: &CommitQueue, writes: &[Write]) {
+    let dots = Dots::new(Env::real());
     for write in writes {
         let partition_key = K2vItemRow::partition_key_of(&BUCKET, &write.partition_key);
         let row: Option<K2vItemRow> =
@@ -98,8 +127,7 @@ async fn run(engine: &Arc<dyn Engine>, queue: &CommitQueue, writes: &[Write]) {
         let seen = row.filter(|_| write.seen).map(|row| row.item.context()).unwrap_or_default();
         let value = write.value.map(|v| [v]);
         let insert = insert(&write.partition_key, &write.sort_key, seen, value.as_ref().map(|v| &v[..]));
-        let done = queue.submit(Job::insert_k2v(BUCKET, vec![insert])).await.unwrap();
-        assert!(done.inserted[0].is_ok());
+        write_items(queue, &dots, vec![insert]).await;
     }
 }
 

@@ -9,7 +9,9 @@ use hayloft_common::schema::{Lock, Retention, RetentionMode};
 use hayloft_gateway_data::{
     Bucket, Deletion, DomainError, Gateway, ListRequest, ListStart, Restore, VersionName,
 };
-use hayloft_gateway_testing::fixtures::{body_of, bucket, gateway, get, noise, put, put_of, read, setup};
+use hayloft_gateway_testing::fixtures::{
+    YEARS_10_MS, body_of, bucket, config, gateway, gateway_with, get, noise, put, put_of, read, setup,
+};
 use hayloft_gateway_testing::replicas::Replicas;
 use hayloft_gateway_testing::versions::{deletion, keep, list};
 use std::collections::{BTreeMap, BTreeSet};
@@ -299,6 +301,24 @@ async fn a_request_that_writes_a_key_twice_does_not_wait_for_itself() {
     let began = tokio::time::Instant::now();
     gateway.objects.remove(&bucket, Deletion { bypass: true, ..deletion("k", Some(version)) }).await.unwrap();
     assert_eq!((began.elapsed(), list(&gateway, &bucket, 10).await.len()), (Duration::ZERO, 0));
+}
+
+#[tokio::test]
+async fn the_nodes_enforce_retention_against_a_gateway_whose_clock_is_ahead() {
+    let (store, gateway, bucket) = setup(8, 1);
+    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+    let mut locked = put_of(&bucket, "k", Some(1));
+    let retention =
+        Retention { mode: RetentionMode::Compliance, until_ms: Env::real().wall_millis() + 600_000 };
+    locked.metadata.set_lock(Lock { retention: Some(retention), legal_hold: None });
+    let version = gateway.objects.put(locked, body_of(b"x", 1)).await.unwrap().version;
+    let ahead = gateway_with(&store, YEARS_10_MS, config());
+    let refused = ahead.objects.remove(&bucket, deletion("k", Some(version))).await;
+    assert!(matches!(refused, Err(DomainError::Locked { .. })), "{refused:?}");
+    assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), b"x");
+    store.set_clock(&Env::real_with_clock_offset(YEARS_10_MS));
+    ahead.objects.remove(&bucket, deletion("k", Some(version))).await.unwrap();
+    assert!(list(&gateway, &bucket, 10).await.is_empty());
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! K2V's items: one copy of the real tables behind a commit queue, which may be dead.
+//! K2V's items: the gateway's real assignment of dots, over one copy of the real tables behind a commit queue, which may be dead.
 
 use async_trait::async_trait;
 use hayloft_common::codec;
@@ -10,10 +10,13 @@ use hayloft_common::layout::Partition;
 use hayloft_common::schema::K2vItemRow;
 use hayloft_common::watch;
 use hayloft_gateway_data::store::items::K2vStore;
+use hayloft_gateway_data::store::row_bytes;
 use hayloft_proto::message::k2v::{K2vEntryRow, ReadK2vIndex, ReadK2vItems, ReadK2vRange, Want};
+use hayloft_proto::message::table::{RowOutcome, WriteMode, WriteRows};
 use hayloft_proto::quorum::QuorumError;
 use hayloft_proto::quorum::k2v::{
-    IndexPage, IndexQuery, Insert, K2vCounts, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage, RangeQuery,
+    Dots, IndexPage, IndexQuery, Insert, K2vCounts, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage,
+    RangeQuery,
 };
 use hayloft_storage::commit::{self, CommitQueue, Job};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
@@ -31,6 +34,7 @@ pub struct Items {
     engine: Arc<MemoryEngine>,
     tables: Tables,
     commit: CommitQueue,
+    dots: Dots,
     dead: AtomicBool,
     /// Quorum operations so far, by name.
     calls: Mutex<BTreeMap<&'static str, usize>>,
@@ -48,7 +52,15 @@ impl Items {
         let commit =
             CommitQueue::start(&Env::real(), engine.clone(), tables, commit::Config::default(), epoch);
         let (dead, calls) = (AtomicBool::new(false), Mutex::default());
-        Self { engine, tables, commit, dead, calls, changed: watch::Sender::new(()) }
+        Self {
+            engine,
+            tables,
+            commit,
+            dots: Dots::new(Env::real()),
+            dead,
+            calls,
+            changed: watch::Sender::new(()),
+        }
     }
 
     /// Kills or revives the replica.
@@ -67,6 +79,19 @@ impl Items {
             return Err(QuorumError::NoQuorum { wanted: 2, answered: 0, errors: Vec::new() }.into());
         }
         Ok(())
+    }
+
+    /// Writes changes as a gateway sends them. Returns the indexes of those that would make their items too large.
+    async fn write(&self, changes: Vec<K2vItemRow>) -> Result<Vec<usize>, K2vError> {
+        let mut refused = Vec::new();
+        for (index, change) in changes.iter().enumerate() {
+            let job = Job::rows(WriteRows::new(WriteMode::Put, vec![row_bytes(change)]));
+            if self.commit.submit(job).await.unwrap().rows != [RowOutcome::Written] {
+                refused.push(index);
+            }
+        }
+        self.changed.send_replace(());
+        Ok(refused)
     }
 
     /// Reads up to `limit + 1` items of a range, within a size limit. Also returns the marker up to which they were read.
@@ -130,11 +155,7 @@ impl Items {
 impl K2vStore for Items {
     async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
         self.called("insert")?;
-        let inserted = self.commit.submit(Job::insert_k2v(bucket, items)).await.unwrap().inserted;
-        self.changed.send_replace(());
-        let refused = inserted.into_iter().enumerate().filter_map(|(n, done)| Some((n, done.err()?)));
-        let refused: Vec<_> = refused.collect();
-        if refused.is_empty() { Ok(()) } else { Err(K2vError::Refused(refused)) }
+        self.dots.insert(bucket, items, |rows| self.write(rows)).await
     }
 
     async fn read(

@@ -6,7 +6,8 @@
 //! blocks never), as long as a write quorum of others has it. A torn write reaches only one replica, and fails. Reads use a random read quorum. Nodes
 //! release replaced versions as early as allowed (`workers`). Tests trigger the collection of unreferenced blocks ([`Replicas::collect`]) and of the
 //! references of uncommitted versions ([`Replicas::give_up_uncommitted`]). The only effect of a layout change is that matching replies do not prove
-//! that a write quorum has a row. All randomness comes from a seed. Not modelled: time, and K2V replication (`items` has one replica).
+//! that a write quorum has a row. All randomness comes from a seed. Not modelled: delays, sealed rows, K2V replication (`items` has one replica), and
+//! the overlap of a single block with its row. Races in those belong on the simulator's `QuietCluster`.
 
 mod conditional;
 mod feed;
@@ -19,6 +20,7 @@ mod workers;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::cas::{ReplicaSets, UnackedWrite, Wanted};
+use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, StorageClass, placement_hash_of_block};
@@ -233,6 +235,11 @@ impl Replicas {
         self.state.lock().coding = coding;
     }
 
+    /// Gives all replicas the clock of `env`, by which they enforce retention. They start with the real one.
+    pub fn set_clock(&self, env: &Env) {
+        self.state.lock().replicas.iter_mut().for_each(|replica| replica.env = env.clone());
+    }
+
     pub fn set_block_delay(&self, delay: Duration) {
         self.state.lock().block_delay = delay;
     }
@@ -262,7 +269,7 @@ impl Replicas {
         self.state.lock().replicas[replica].dead = dead;
     }
 
-    /// Whether a replica lists like one of release 0.3.
+    /// Whether a replica omits no tombstones from its listings.
     pub fn set_old(&self, replica: usize, is_old: bool) {
         self.state.lock().replicas[replica].is_old = is_old;
     }

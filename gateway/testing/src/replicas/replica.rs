@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use hayloft_common::cas::AcceptReply;
+use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{BlockRefRow, Row};
@@ -31,17 +32,22 @@ type DelayedMessage = Box<dyn FnOnce(&Replica) + Send>;
 pub(super) struct Replica {
     engine: MemoryEngine,
     tables: Tables,
+    /// Its clock decides whether a retention period has ended.
+    pub(super) env: Env,
     pub(super) blocks: BTreeMap<Hash, Bytes>,
     pub(super) dead: bool,
     /// Chance in 256 to get a message late.
     pub(super) stale: u8,
     pub(super) late: VecDeque<DelayedMessage>,
-    /// Sends every tombstone, as release 0.3 does.
+    /// Sends every tombstone, which the protocol permits.
     pub(super) is_old: bool,
 }
 
 fn refused(error: &TablesError) -> StoreError {
-    StoreError::Unavailable(format!("refused: {error}"))
+    match error {
+        TablesError::Locked { why } => StoreError::Locked(why.clone()),
+        _ => StoreError::Unavailable(format!("refused: {error}")),
+    }
 }
 
 impl Replica {
@@ -49,6 +55,7 @@ impl Replica {
         Self {
             engine: MemoryDisk::new().open().unwrap(),
             tables: Tables::new(BITS),
+            env: Env::real(),
             blocks: BTreeMap::new(),
             dead: false,
             stale: 0,
@@ -60,6 +67,7 @@ impl Replica {
     /// One job of the commit queue.
     fn commit<T>(&self, job: impl FnOnce(&mut Overlay<'_>) -> T) -> T {
         let mut overlay = Overlay::new(&self.engine);
+        overlay.requested_at(Some(self.env.wall_millis()));
         let done = job(&mut overlay);
         overlay.keep();
         self.engine.commit(overlay.into_batch(), true).unwrap();
@@ -93,8 +101,6 @@ impl Replica {
 
     pub(super) fn accept(&self, accept: &AcceptRow) -> Result<AcceptReply, StoreError> {
         self.commit(|overlay| {
-            // A replica has no clock, so it enforces legal holds but no retention periods.
-            overlay.requested_at(Some(u64::MAX));
             let reply = self.tables.accept(overlay, accept, 0);
             if !matches!(reply, Ok(AcceptReply::Accepted)) {
                 overlay.discard();
