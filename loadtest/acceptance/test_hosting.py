@@ -13,6 +13,7 @@ from conftest import wait_for
 from console_browser import check_page, opened, signed_in
 from machines import Machine, Result, hayloft, parsed
 from playwright.sync_api import Browser, expect
+from test_disks import shut_down
 
 Homes = tuple[Machine, Machine, Machine]
 MB = 1_000_000
@@ -152,6 +153,25 @@ def test_small_objects_count_and_a_full_node_still_deletes(machines: Homes) -> N
     on(paris, "capacity", "10M").check_returncode()
     s3.delete_object(Bucket="photos", Key="new", VersionId=version)
     assert du(paris) < 25 * MB
+
+
+def test_a_full_node_keeps_the_use_of_keys_over_a_restart(machines: Homes) -> None:
+    paris, _, _ = machines
+    paris.init("--capacity", "20M")
+    s3 = client(paris)
+    fill(s3, 1, 16_000)
+    on(paris, "capacity", "1M").check_returncode()
+
+    def requests() -> int:
+        return sum(entry["requests"] for entry in paris.ctl("bucket", "info", "photos")["activity"]["entries"])
+
+    for _ in range(20):
+        s3.head_object(Bucket="photos", Key="0")
+    wait_for(lambda: requests() >= 20)
+    shut_down(paris)
+    paris.start()
+    wait_for(lambda: paris.nodes_up() == 1)
+    assert requests() >= 20
 
 
 def test_a_host_leaves_and_learns_when_to_wipe(homes: Homes) -> None:

@@ -29,17 +29,16 @@ pub(super) fn start(background: Background) -> Arc<Background> {
                     break;
                 }
             }
-            save(&background).await;
+            // Deletions need what is left of a full disk, so the counts then wait for space or for the node's stop.
+            if background.node.metadata_allowance() > 0 {
+                save(&background).await;
+            }
         }
     });
     shared
 }
 
 pub(super) async fn save(background: &Background) {
-    // Deletions need what is left of a full disk.
-    if background.node.metadata_allowance() == 0 {
-        return;
-    }
     let batch = background.activity.lock().take_unsaved();
     if !batch.is_empty()
         && let Err(error) = background.node.rows.blocking(|rows| Ok(rows.engine.commit(batch, true)?)).await
