@@ -44,6 +44,13 @@ pub(super) enum Failure {
     Domain(DomainError),
 }
 
+impl Failure {
+    /// Whether a write was never sent, or was refused for lack of space. Neither may ever take effect.
+    pub(super) fn is_not_written(&self) -> bool {
+        matches!(self, Self::Down | Self::Domain(DomainError::NoSpace { .. } | DomainError::SpoolFull { .. }))
+    }
+}
+
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

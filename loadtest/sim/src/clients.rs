@@ -174,7 +174,7 @@ impl SimContext {
         }
     }
 
-    /// Runs a write, and records its start and end. A failed write has an unknown outcome, unless it was never sent.
+    /// Runs a write, and records its start and end. A failed write has an unknown outcome, unless it was certainly not written.
     async fn write<T>(
         &self,
         actor: &str,
@@ -190,7 +190,7 @@ impl SimContext {
         self.count(operation, &result);
         let outcome = match &result {
             Ok(_) => Outcome::Acked,
-            Err(Failure::Down) => Outcome::Refused,
+            Err(failure) if failure.is_not_written() => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };
         self.history.end(pending, outcome, self.now());
@@ -337,7 +337,7 @@ impl SimContext {
         let (key, len) = (target.key.as_str(), content.len);
         // All attempts count as one write, because at most one of them takes effect.
         let result = async {
-            let (mut unknown, start) = (None, self.now());
+            let (mut failed, start) = (None, self.now());
             for _ in 0..3 {
                 let complete = CompleteUpload {
                     target: target.clone(),
@@ -352,13 +352,13 @@ impl SimContext {
                     ticket.tag(async move { daemon.gateway.objects.complete_upload(complete).await })
                 });
                 match self.journal.record(ticket, result).await {
-                    // This attempt was not sent, so the outcome of the earlier ones stays unknown.
-                    Err(Failure::Down) => {}
-                    Err(failure) => unknown = Some(failure),
+                    // The outcome of the earlier attempts stays unknown.
+                    Err(failure) if failure.is_not_written() => drop(failed.get_or_insert(failure)),
+                    Err(failure) => failed = Some(failure),
                     Ok(_) => return Ok(()),
                 }
             }
-            Err(unknown.unwrap_or(Failure::Down))
+            Err(failed.unwrap_or(Failure::Down))
         };
         self.write(actor, key, content.state(), "complete", result).await
     }

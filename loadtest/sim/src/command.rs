@@ -18,6 +18,7 @@ use std::time::Duration;
 
 /// A seed that takes this long in real time is reported, because a busy loop stops simulated time.
 const SLOW_SEED: Duration = Duration::from_mins(5);
+const SLOWEST_LISTED: usize = 5;
 
 /// Name prefixes of the counters that count simulator events instead of client requests. These counters show whether a feature was exercised.
 const EVENT_PREFIXES: [&str; 9] = [
@@ -230,6 +231,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
             done.took.as_secs_f64() / 3600.0,
             done.seeds as f64 / real
         );
+        outln!("slowest: {}", describe_slowest(&done.durations));
         if !args.shares {
             outln!("{}", coverage::describe((from..from + done.seeds).map(|seed| args.options(seed))));
         }
@@ -243,6 +245,14 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     }
     let first = failed.iter().next().copied().unwrap_or_default();
     bail!("{} seeds failed: {failed:?}\nreplay the first with: {}", failed.len(), args.replay(first))
+}
+
+fn describe_slowest(durations: &BTreeSet<(Duration, u64)>) -> String {
+    let slowest = durations.iter().rev().take(SLOWEST_LISTED);
+    slowest
+        .map(|(real, seed)| format!("seed {seed} ({:.1} s)", real.as_secs_f64()))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// The progress bar. It is hidden without a terminal, or if other output is printed.
@@ -273,6 +283,8 @@ struct Totals {
     requests: u64,
     succeeded: u64,
     took: Duration,
+    /// The real time of each seed.
+    durations: BTreeSet<(Duration, u64)>,
     failed: BTreeSet<u64>,
     counts: BTreeMap<String, u64>,
 }
@@ -318,6 +330,7 @@ impl SharedState<'_> {
         done.requests += total;
         done.succeeded += succeeded;
         done.took += report.took;
+        done.durations.insert((real, seed));
         for (name, count) in &report.counts {
             *done.counts.entry(name.clone()).or_default() += count;
         }

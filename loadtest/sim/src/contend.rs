@@ -317,7 +317,8 @@ pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
         Ok(_) => Ended::Done,
         Err(Failure::Domain(DomainError::PreconditionFailed { .. })) => Ended::Failed(Observation::Something),
         Err(Failure::Domain(DomainError::NoSuchKey { .. })) => Ended::Failed(Observation::Nothing),
-        Err(Failure::Down | Failure::Domain(DomainError::Conflict | DomainError::Contention)) => return None,
+        Err(Failure::Domain(DomainError::Conflict | DomainError::Contention)) => return None,
+        Err(failure) if failure.is_not_written() => return None,
         Err(_) => Ended::Unknown,
     })
 }

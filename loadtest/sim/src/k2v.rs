@@ -73,9 +73,9 @@ fn written_twice(item: &Item) -> Option<Bytes> {
     values.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone())
 }
 
-pub(super) fn as_domain(error: &K2vError) -> DomainError {
+pub(super) fn as_domain(error: K2vError) -> DomainError {
     match error {
-        K2vError::Unavailable(_) => DomainError::Unavailable { detail: error.to_string(), is_unknown: true },
+        K2vError::Unavailable(_) => error.into(),
         _ => DomainError::Internal(error.to_string()),
     }
 }
@@ -111,7 +111,7 @@ impl Items {
     ) -> Result<T, Failure> {
         let start = self.now();
         let result = match call_gateway(&self.world, gateway, poll_timeout, work).await {
-            Ok(answer) => answer.map_err(|error| Failure::Domain(as_domain(&error))),
+            Ok(answer) => answer.map_err(|error| Failure::Domain(as_domain(error))),
             Err(Failure::Down) => return Err(Failure::Down),
             Err(failure) => Err(failure),
         };
@@ -173,7 +173,7 @@ impl Items {
             .await;
         let ended = match &result {
             Ok(()) => Ended::Acked(self.now()),
-            Err(Failure::Down) => Ended::Refused,
+            Err(failure) if failure.is_not_written() => Ended::Refused,
             Err(_) => Ended::Unknown,
         };
         let mut history = self.history.lock();

@@ -52,18 +52,16 @@ fn outcome<T>(result: &Result<T, Failure>) -> Outcome {
     use DomainError as E;
     match result {
         Ok(_) => Outcome::Acked,
-        Err(
-            Failure::Down
-            | Failure::Domain(
-                E::PreconditionFailed { .. }
-                | E::NoSuchKey { .. }
-                | E::NoSuchVersion { .. }
-                | E::DeleteMarker { .. }
-                | E::Locked { .. }
-                | E::Conflict
-                | E::Contention,
-            ),
-        ) => Outcome::Refused,
+        Err(failure) if failure.is_not_written() => Outcome::Refused,
+        Err(Failure::Domain(
+            E::PreconditionFailed { .. }
+            | E::NoSuchKey { .. }
+            | E::NoSuchVersion { .. }
+            | E::DeleteMarker { .. }
+            | E::Locked { .. }
+            | E::Conflict
+            | E::Contention,
+        )) => Outcome::Refused,
         Err(_) => Outcome::Unknown,
     }
 }

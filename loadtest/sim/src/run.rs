@@ -111,6 +111,7 @@ async fn run_default_scenario(ctx: &SimContext, cas_history: &CasHistory, option
         Ok((feed, archive, api)) => Box::pin(rounds(ctx, cas_history, options, feed, archive, api)).await,
         Err(error) => ctx.world.fail_run(format!("set-up failed: {error:#}")),
     }
+    members::restart_gateways_beside_liars(&ctx.world, SETTLE).await;
     ctx.counts.lock().extend(ctx.world.lies.finish());
     OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
     members::check_roles(ctx).await;

@@ -1,5 +1,4 @@
 //! Tests that sparse gossip, in which each node contacts only its neighbours on a ring, still spreads updates when failed nodes split the ring.
-//! Random runs do not cover this, because their gateways also spread updates.
 
 use super::knobs::{Knobs, ZONES};
 use super::net::HostId;

@@ -21,7 +21,6 @@ use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::block::{PassBlock, PutBlock, PutWhole, ReferBlocks, WriteAfterBlock};
 use hayloft_proto::message::cas::AcceptRow;
-use hayloft_proto::message::k2v::InsertK2v;
 use hayloft_proto::message::sync::{CollectTombstones, HoldTombstones};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::message::{Message, decode_request};
@@ -41,11 +40,10 @@ const fn method_entry<M: Message>() -> (u16, &'static str) {
     (M::METHOD, M::NAME)
 }
 
-const ROW_WRITES: [(u16, &str); 7] = [
+const ROW_WRITES: [(u16, &str); 6] = [
     method_entry::<WriteRows>(),
     method_entry::<WriteAfterBlock>(),
     method_entry::<AcceptRow>(),
-    method_entry::<InsertK2v>(),
     method_entry::<ReferBlocks>(),
     method_entry::<HoldTombstones>(),
     method_entry::<CollectTombstones>(),
@@ -330,7 +328,7 @@ mod tests {
         let call = Incoming {
             peer: GATEWAY,
             peer_role: Role::Gateway,
-            protocol: 1,
+            protocol: hayloft_proto::PROTOCOL_MAX,
             method: M::METHOD,
             head,
             body: Body::from_stream(None, futures::stream::once(chunk)),

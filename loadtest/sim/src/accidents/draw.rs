@@ -3,6 +3,7 @@
 use crate::commands::Command;
 use crate::faults::draw::any;
 use crate::net::HostId;
+use crate::options::Redundancy;
 use crate::world::World;
 use rand::RngExt as _;
 
@@ -57,6 +58,20 @@ pub(super) fn are_tolerated(accidents: &[Accident]) -> bool {
     damaged.next().is_none_or(|first| damaged.all(|host| host == first))
 }
 
+/// In a fifth of the runs with erasure coding: a node is replaced although it is only down, and has the last copies of what another has lost.
+fn draw_hasty_replacement(world: &World, members: &[HostId]) -> Option<Vec<Accident>> {
+    use Accident as A;
+    let random = &mut world.rng("hasty replacement");
+    (world.knobs.redundancy == Redundancy::Coding && random.random_bool(0.2)).then_some(())?;
+    let stopped = any(random, members)?;
+    let others: Vec<HostId> =
+        members.iter().copied().filter(|host| world.zone(*host) != world.zone(stopped)).collect();
+    let (loss, replace) =
+        (A::LoseDisks(any(random, &others)?), A::ReplaceStoppedNodes { accepts_loss: false });
+    // Repeating the stop keeps the node down long enough for the layout change to finish without it.
+    Some(vec![A::Stop(stopped), loss, replace, A::Stop(stopped), A::Stop(stopped), A::StartAll])
+}
+
 /// Generates one to three failures, each of which the operator may react to. The sequence ends with all nodes running again.
 pub(super) fn draw(world: &World) -> Vec<Accident> {
     use Accident as A;
@@ -65,6 +80,9 @@ pub(super) fn draw(world: &World) -> Vec<Accident> {
     };
     let members: Vec<HostId> =
         world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
+    if let Some(accidents) = draw_hasty_replacement(world, &members) {
+        return accidents;
+    }
     let (random, mut accidents) = (&mut world.rng("accidents"), Vec::new());
     for _ in 0..random.random_range(1..=3) {
         let Some(host) = any(random, &members) else { break };

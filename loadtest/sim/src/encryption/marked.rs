@@ -193,7 +193,7 @@ async fn store_records(daemon: RunningGateway) -> Result<(), DomainError> {
     control.set_setting(migrating.id(), Origin::NUMBER, Some(document)).await?;
     control.create_admin_token(TokenChange::default()).await?;
     let item = insert_of("p", "s", Context::new(), Some(Bytes::from_static(ITEM_MARK.as_bytes())));
-    daemon.k2v.insert(bucket.id(), vec![item]).await.map_err(|error| as_domain(&error))
+    daemon.k2v.insert(bucket.id(), vec![item]).await.map_err(as_domain)
 }
 
 /// Enables the bucket's change feed, so that the scan also covers feed events. They carry the object's `ETag`, which must stay secret.
@@ -322,7 +322,7 @@ async fn read_all(daemon: RunningGateway) -> Result<Vec<String>, DomainError> {
     let setting = control.setting::<Origin>(&migrating).await?;
     expect("the setting", setting == Some(origin()));
     let items = daemon.k2v.read(bucket.id(), "p", &["s".to_owned()], false).await;
-    let item = items.map_err(|error| as_domain(&error))?.pop().flatten();
+    let item = items.map_err(as_domain)?.pop().flatten();
     let values = item.as_ref().map(Item::values).unwrap_or_default();
     expect("the K2V item", values == [Some(&Bytes::from_static(ITEM_MARK.as_bytes()))]);
     Ok(mismatches)

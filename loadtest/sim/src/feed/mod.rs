@@ -4,6 +4,7 @@
 //! the cluster has converged, each consumer's events are compared with the journal of the clients' writes.
 
 mod check;
+mod fence;
 mod other_store;
 mod readers;
 mod receiver;

@@ -1,6 +1,7 @@
 //! Consumers that read one shard of the change feed directly. They crash at random, lose their unsaved progress, and resume on another gateway.
 
 use super::check::{self, Received, ReportedGap};
+use super::fence::BeforeRead;
 use super::shared::{RETRY_PAUSE, Shared};
 use crate::world::RunningGateway;
 use hayloft_common::schema::feed::Cursor;
@@ -88,6 +89,8 @@ impl Reader {
         self.shared.log(&self.name, format!("resumes at {cursor}"));
         let (mut reader, is_slow) = (feed.reader(self.shard, cursor), random.random_bool(0.2));
         loop {
+            let world = &self.shared.ctx.world;
+            let before = BeforeRead::new(world, daemon);
             let batch = match reader.next().await {
                 Ok(batch) => batch,
                 Err(error) => {
@@ -96,6 +99,13 @@ impl Reader {
                     continue;
                 }
             };
+            let has_passed_events = batch.gap.is_none() && batch.cursor.date > cursor.date;
+            if has_passed_events && before.is_unfenced(world, daemon, self.shard, batch.cursor.date) {
+                world.fail_run(format!(
+                    "{} is at {}, which a write quorum has not fenced",
+                    self.name, batch.cursor
+                ));
+            }
             self.receive(cursor, &batch);
             cursor = batch.cursor;
             // Choose at random how much progress to save: none, the whole batch, or everything before the last event.

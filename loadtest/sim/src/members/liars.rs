@@ -38,6 +38,28 @@ pub(crate) fn start_byzantine_faults(ctx: &SimContext, lying: Lying, until: Dura
     }
 }
 
+/// Restarts the gateways while only the liars answer quickly, so that the first layout that each one is offered may be an old one.
+pub(crate) async fn restart_gateways_beside_liars(world: &World, start_time: Duration) {
+    let liars = &world.knobs.members.liars;
+    let is_exposed = |host: &HostId| world.is_up(*host) && world.lies.verifies_signatures(world.id(*host));
+    let gateways: Vec<HostId> = world.gateway_hosts().filter(is_exposed).collect();
+    if liars.is_empty() || gateways.is_empty() || !world.violations().is_empty() {
+        return;
+    }
+    world.lies.set_lying(Lying::WithFaults);
+    for gateway in gateways {
+        for node in world.storage_hosts().filter(|node| !liars.contains(node)) {
+            world.network.set_extra_delay(gateway, node, INTERVAL);
+        }
+        world.crash(gateway, true, 0);
+        world.start(gateway);
+    }
+    tokio::time::sleep(start_time).await;
+    world.lies.set_lying(Lying::Off);
+    world.network.heal_all();
+    tokio::time::sleep(start_time).await;
+}
+
 async fn send_request(ctx: &SimContext, random: &mut StdRng, from: HostId) -> Option<()> {
     let (world, lies) = (&ctx.world, &ctx.world.lies);
     let nodes: Vec<HostId> =
@@ -148,7 +170,7 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
             "distrusts its disks for a false incarnation",
         ),
         (is_staged, "holds a false staged change"),
-        (cluster.require(Capability::Shares).is_err(), "believes in a member of an old release"),
+        (cluster.require(Capability::PointReads).is_err(), "believes in a member of an old release"),
         (
             has_other_clock_sources && member.confirmed_time_ms() > Some(false_time_ms),
             "confirms a false time",

@@ -16,7 +16,7 @@ mod signed_tests;
 mod tests;
 
 pub(super) use checks::{check_quiescent, check_roles};
-pub(super) use liars::{check_nodes_are_listed, start_byzantine_faults};
+pub(super) use liars::{check_nodes_are_listed, restart_gateways_beside_liars, start_byzantine_faults};
 pub(super) use remove::start_removal;
 
 use super::clients::SimContext;

@@ -39,7 +39,10 @@ pub(super) async fn check(ctx: &SimContext, client: &BucketClient) -> Vec<Versio
                     format!("it has existed for an hour, but cannot be restored: {response:?}"),
                 );
             }
-            _ => break,
+            Ok(_) => break,
+            Err(failure) => {
+                ctx.record_violation(&key, format!("its restore fails without a fault: {failure:?}"));
+            }
         }
         ctx.tally("restore: promise kept");
     }

@@ -3,6 +3,7 @@
 //!
 //! Every run has a power cut. Some also roll back one directory of a node, reinstall a node, tear a write, or let one miss writes and check when the status counts it again.
 
+mod gossip;
 mod partitions;
 
 use super::archive::BucketClient;
@@ -63,6 +64,13 @@ async fn run(ctx: &SimContext, may_damage: bool) -> anyhow::Result<()> {
     let (world, random) = (&ctx.world, &mut ctx.world.rng("trials"));
     let mut trial = Trial::new(ctx).await?;
     trial.power_cut().await.context("after a power cut")?;
+    // Behind NAT, the failed neighbours may be the only bridges.
+    if let Some(source) = trial.members.first().copied()
+        && world.membership(source).is_some_and(|node| node.is_sparse())
+        && world.knobs.nat.hosts.is_empty()
+    {
+        trial.failed_neighbours(source).await.context("with failed neighbours")?;
+    }
     // Undetected corruption is already one lost copy.
     let is_intact = !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
     let Some(host) = any(random, &trial.members).filter(|_| may_damage && is_intact) else { return Ok(()) };
