@@ -6,15 +6,13 @@ import pathlib
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TOP = {"Cargo.toml", "Cargo.lock", "README.md", "LICENSE-MIT", "LICENSE-APACHE"}
 CRATES = {"gateway", "storage", "common", "proto", "deploy", "loadtest"}
-LICENCES = {
-    "MIT", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "ISC", "Zlib", "Unicode-3.0",
-    "Unlicense", "CC0-1.0", "0BSD", "MIT-0", "CDLA-Permissive-2.0", "OpenSSL", "BSL-1.0", "NCSA",
-}
+LICENCES = set(tomllib.loads((ROOT / ".deny.toml").read_text())["licenses"]["allow"])
 # What passes it has to be split, by job.
 MAX_LINES = 600
 
@@ -25,7 +23,7 @@ def tracked():
 
 
 def allowed(expression):
-    """Whether an SPDX expression can be met with the licences above."""
+    """Whether an SPDX expression can be met with the allowed licences."""
     expression = expression.replace("/", " OR ")
     options = re.split(r"\s+OR\s+", expression.replace("(", "").replace(")", ""))
     return any(all(part.strip() in LICENCES for part in re.split(r"\s+AND\s+", o)) for o in options)
@@ -38,7 +36,7 @@ def licences():
     for package in json.loads(out)["packages"]:
         licence = package["license"] or ""
         if not allowed(licence) and not package["license_file"]:
-            yield f"{package['name']} {package['version']}: licence `{licence}` is not on the list"
+            yield f"{package['name']} {package['version']}: licence `{licence}` is not allowed by .deny.toml"
 
 
 def features(*selection: str) -> set[tuple[str, str]]:
