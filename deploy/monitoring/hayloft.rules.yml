@@ -148,4 +148,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A quarter or more of the data on {{ $labels.instance }} was deleted, overwritten or moved"
-          description: "If this is unexpected, restore it with `hayloft extract` before the recovery points expire."
+          description: "If this is unexpected, restore it with `hayloft bucket restore BUCKET` before the recovery points expire."
