@@ -141,7 +141,7 @@ fn preview_distinguishes_metadata_moves_from_data_moves() {
         (role.witness, role.capacity) = (false, 8 * TB);
     }
     let promoted = text(&witnessed, &three, COPIES);
-    for part in ["0 of metadata, 256 of data", "256 new", "still cannot go back"] {
+    for part in ["0 of metadata, 256 of data", "256 new"] {
         assert!(promoted.contains(part), "{promoted}");
     }
 

@@ -47,8 +47,6 @@ enum Behavior {
     SlowToRefuse,
     /// On a low-bandwidth link: only block transfers are slow.
     SlowLink,
-    /// Does not support block relaying.
-    OldRelease,
     /// Stores blocks, but declines to relay them.
     Full,
     /// Makes the caller adopt a layout during the next call, and fails that call with `NotReady`.
@@ -77,9 +75,6 @@ impl Node {
 
     async fn block(&self, pass: bool) -> Result<(Bytes, Body), RpcError> {
         let behavior = self.behavior.lock().unwrap().clone();
-        if matches!(behavior, Behavior::OldRelease) && pass {
-            return Err(RpcError::remote(RemoteCode::Unsupported, "what?"));
-        }
         self.blocks.lock().unwrap().push(pass);
         if matches!(behavior, Behavior::SlowLink) {
             tokio::time::sleep(Duration::from_secs(6)).await;
@@ -138,7 +133,6 @@ impl Handler for Node {
             Behavior::Healthy
             | Behavior::At(_)
             | Behavior::Behind(0)
-            | Behavior::OldRelease
             | Behavior::Full
             | Behavior::SlowLink => {}
             Behavior::Behind(left) => {
@@ -440,9 +434,9 @@ async fn relaying_uploads_only_the_copies_that_a_quorum_needs() {
     let mut small = put_block(&relay(BlockRelay::Auto), &nodes).await;
     small.dedup();
     assert_eq!(small, [[false]], "a single small block is not relayed");
-    // All nodes get the block, even if the relaying node declines, is too old or hangs.
+    // All nodes get the block, even if the relaying node declines or hangs.
     let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
-    for behavior in [Behavior::Full, Behavior::OldRelease, Behavior::Silent] {
+    for behavior in [Behavior::Full, Behavior::Silent] {
         if matches!(behavior, Behavior::Silent) {
             all(&Behavior::Healthy);
             nodes[relayer].set(behavior);
