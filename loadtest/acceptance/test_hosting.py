@@ -157,10 +157,10 @@ def test_small_objects_count_and_a_full_node_still_deletes(machines: Homes) -> N
 
 def test_a_full_node_keeps_the_use_of_keys_over_a_restart(machines: Homes) -> None:
     paris, _, _ = machines
-    paris.init("--capacity", "20M")
+    paris.init("--capacity", "100M")
     s3 = client(paris)
-    fill(s3, 1, 16_000)
-    on(paris, "capacity", "1M").check_returncode()
+    fill(s3, 12, MB)
+    assert "The node is full" in on(paris, "capacity", "10M").stdout
 
     def requests() -> int:
         return sum(entry["requests"] for entry in paris.ctl("bucket", "info", "photos")["activity"]["entries"])
