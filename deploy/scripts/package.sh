@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 PATH=$PWD/.tools/bin:$PATH
-# Two compilers at a time fit in 3 GB of memory.
+# Two compilers at a time fit in 4 GB of memory.
 export CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-2}
 
 fail() {
