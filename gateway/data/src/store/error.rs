@@ -97,9 +97,7 @@ pub(super) fn to_store_error<R>(error: QuorumError<R>) -> StoreError {
 
 pub(super) fn no_space_or_unavailable<R>(error: &QuorumError<R>) -> StoreError {
     match error {
-        QuorumError::NoQuorum { errors, .. } if errors.iter().any(|(_, error)| error.is_no_space()) => {
-            StoreError::NoSpace(error.to_string())
-        }
+        _ if error.is_no_space() => StoreError::NoSpace(error.to_string()),
         QuorumError::PartlyRefused { .. } => StoreError::PartlyRefused(error.to_string()),
         _ => StoreError::Unavailable(error.to_string()),
     }

@@ -32,6 +32,11 @@ impl<R> QuorumError<R> {
         matches!(self, Self::NoQuorum { errors, .. } if errors.iter().any(|(_, error)| is_unsupported(error)))
     }
 
+    /// Whether a write was refused for lack of space, and no node has stored it.
+    pub fn is_no_space(&self) -> bool {
+        matches!(self, Self::NoQuorum { errors, .. } if errors.iter().any(|(_, error)| error.is_no_space()))
+    }
+
     /// The error of a write whose rows some node may have stored. A conflict or a lock is reported as it is.
     pub(super) fn with_rows_stored(self) -> Self {
         let is_specific = |error: &RpcError| {

@@ -10,6 +10,8 @@
 //! - the client has seen it, and supersedes it;
 //! - it is sent again with the new write;
 //! - it is too large for that, and the new write gets a new writer ID.
+//!
+//! A write that was refused is not sent again. If a concurrent one has already done so, its outcome is unknown instead.
 
 use bytes::Bytes;
 use hayloft_common::env::Env;
@@ -20,6 +22,8 @@ use hayloft_common::stamp::RestoreMark;
 use hayloft_common::times::MESSAGE_LIFETIME;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Longer than the combined lifetime of a write and a read that overlaps it.
@@ -43,9 +47,24 @@ pub(super) fn key(bucket: &BucketId, partition_key: &str, sort_key: &str) -> Key
     key
 }
 
+/// The writes of one request.
+#[derive(Default)]
+pub(super) struct Batch {
+    is_sent_again: AtomicBool,
+}
+
+impl Batch {
+    /// Whether another request carries one of these writes. The answer is final once [`Dots::refused`] was called for all their items.
+    pub(super) fn is_sent_again(&self) -> bool {
+        self.is_sent_again.load(Relaxed)
+    }
+}
+
 /// This writer's recent writes to one item.
 struct Recent {
     latest: u64,
+    /// The batch of the latest write. That write has carried all earlier `values`, so their batches are marked already.
+    batch: Arc<Batch>,
     /// This writer's values that are not known to be superseded. `None` if they are too large to keep, or a write was refused.
     values: Option<Vec<(u64, Option<Bytes>)>>,
 }
@@ -90,9 +109,15 @@ impl Dots {
     }
 
     /// Assigns a dot, and returns the write with the earlier values that must accompany it. `None` if the token allows no later dot.
-    pub(super) fn write(&self, key: Key, seen: &Context, value: Option<Bytes>) -> Option<Item> {
+    pub(super) fn write(
+        &self,
+        batch: &Arc<Batch>,
+        key: Key,
+        seen: &Context,
+        value: Option<Bytes>,
+    ) -> Option<Item> {
         let (now, wall) = (self.env.now(), self.env.wall_millis());
-        self.state.lock().write(now, wall, || new_writer(&self.env), key, seen, value)
+        self.state.lock().write(now, wall, || new_writer(&self.env), (batch, key), seen, value)
     }
 
     /// Records that a write was refused, so that it is not sent again with later ones.
@@ -123,7 +148,7 @@ impl State {
         now: Duration,
         wall_millis: u64,
         random: impl Fn() -> WriterId,
-        key: Key,
+        (batch, key): (&Arc<Batch>, Key),
         seen: &Context,
         value: Option<Bytes>,
     ) -> Option<Item> {
@@ -140,26 +165,27 @@ impl State {
         let earlier = self.recent.get(&key).map_or(0, |recent| recent.latest).max(self.forgotten);
         let time = wall_millis.min(MAX_TIME / 2).max(earlier.max(seen.get(self.writer)) + 1);
         let unseen = self.recent.get(&key).filter(|recent| seen.get(self.writer) < recent.latest);
-        let (writer, mut item) = match unseen.map(|recent| &recent.values) {
+        let (writer, mut item) = match unseen {
             None => (self.writer, Item::new()),
-            Some(Some(values)) => {
+            Some(Recent { batch: earlier, values: Some(values), .. }) => {
+                earlier.is_sent_again.fetch_or(!Arc::ptr_eq(earlier, batch), Relaxed);
                 let state = WriterState { up_to: 0, values: values.clone() };
                 (self.writer, Item::of_writer(self.writer, state))
             }
-            Some(None) => (random(), Item::new()),
+            Some(Recent { values: None, .. }) => (random(), Item::new()),
         };
         if !item.insert(writer, time, seen, value) {
             return None;
         }
         self.last = self.last.max(time);
         if writer == self.writer {
-            self.record(now, key, time, &item);
+            self.record(now, batch.clone(), key, time, &item);
         }
         Some(item)
     }
 
     /// Records this writer's values in an item.
-    fn record(&mut self, now: Duration, key: Key, latest: u64, item: &Item) {
+    fn record(&mut self, now: Duration, batch: Arc<Batch>, key: Key, latest: u64, item: &Item) {
         let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
@@ -168,7 +194,7 @@ impl State {
         // Copied, because a small value could otherwise keep a large request buffer alive.
         let copy =
             |(time, value): &(u64, Option<Bytes>)| (*time, value.as_deref().map(Bytes::copy_from_slice));
-        let recent = Recent { latest, values: fits.then(|| values.iter().map(copy).collect()) };
+        let recent = Recent { latest, batch, values: fits.then(|| values.iter().map(copy).collect()) };
         self.retained_bytes = self.retained_bytes - before + recent.bytes();
         self.recent.insert(key, recent);
         self.assigned.push_back((now, key, latest));
@@ -209,7 +235,9 @@ mod tests {
 
         fn write(&mut self, seen: &Context, value: &[u8]) -> Item {
             let random = || WriterId(self.random.replace(self.random.get() + 1) + 1);
-            self.state.write(self.now, 0, random, KEY, seen, Some(Bytes::copy_from_slice(value))).unwrap()
+            self.state
+                .write(self.now, 0, random, (&Arc::default(), KEY), seen, Some(Bytes::copy_from_slice(value)))
+                .unwrap()
         }
     }
 
@@ -253,7 +281,14 @@ mod tests {
         let (mut state, now) = (State::new(WriterId(1)), Duration::from_secs(1));
         let mut write = |now, wall_millis, number: u128| {
             let item = state
-                .write(now, wall_millis, || WriterId(2), number.to_le_bytes(), &Context::new(), None)
+                .write(
+                    now,
+                    wall_millis,
+                    || WriterId(2),
+                    (&Arc::default(), number.to_le_bytes()),
+                    &Context::new(),
+                    None,
+                )
                 .unwrap();
             item.dots().map(|(writer, time, _)| (writer.0, time)).max().unwrap()
         };

@@ -15,6 +15,7 @@ use hayloft_common::k2v::Item;
 use hayloft_common::limits::MAX_K2V_ITEM;
 use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The writes of one item, with their indexes in the request.
 #[derive(Default)]
@@ -33,6 +34,7 @@ impl Dots {
         write: impl FnOnce(Vec<K2vItemRow>) -> F,
     ) -> Result<(), K2vError> {
         let (mut refused, mut by_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
+        let batch = Arc::default();
         for (index, insert) in items.into_iter().enumerate() {
             let Insert { partition_key, sort_key, seen, value } = insert;
             let key = dots::key(&bucket, &partition_key, &sort_key);
@@ -42,7 +44,7 @@ impl Dots {
                 refused.push((index, K2vRefusal::TooLarge));
                 continue;
             }
-            match seen.is_valid().then(|| self.write(key, &seen, value)).flatten() {
+            match seen.is_valid().then(|| self.write(&batch, key, &seen, value)).flatten() {
                 Some(item) => {
                     writes.key = key;
                     writes.item.merge(&item);
@@ -60,7 +62,14 @@ impl Dots {
             indexes.push(writes.indexes);
             rows.push(K2vItemRow { bucket, partition_key, sort_key, item: writes.item });
         }
-        for row in write(rows).await? {
+        let too_large = match write(rows).await {
+            Err(K2vError::Unavailable(error)) if error.is_no_space() => {
+                keys.iter().for_each(|key| self.refused(key));
+                return Err(if batch.is_sent_again() { error.with_rows_stored() } else { error }.into());
+            }
+            result => result?,
+        };
+        for row in too_large {
             self.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
         }
@@ -124,5 +133,56 @@ impl K2v {
             Some(space::check_with(&self.cluster, place, bytes, sample))
         });
         try_join_all(checks.collect::<Vec<_>>()).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::{RemoteCode, RpcError};
+    use hayloft_common::env::Env;
+    use hayloft_common::id::NodeId;
+    use hayloft_common::k2v::Context;
+
+    fn item(value: &'static str) -> Vec<Insert> {
+        vec![crate::quorum::k2v::insert_of("p", "s", Context::new(), Some(value.into()))]
+    }
+
+    /// Writes a value, and returns all that were sent with it.
+    async fn store(dots: &Dots, value: &'static str) -> Vec<bytes::Bytes> {
+        let mut sent = Vec::new();
+        let write = |rows: Vec<K2vItemRow>| {
+            sent.extend(rows[0].item.values().into_iter().flatten().cloned());
+            async { Ok(Vec::new()) }
+        };
+        dots.insert(BucketId::default(), item(value), write).await.unwrap();
+        sent
+    }
+
+    /// Has a value refused for lack of space, after `meanwhile` has run.
+    async fn refuse(dots: &Dots, value: &'static str, meanwhile: impl Future<Output = ()>) -> K2vError {
+        let write = |_| async {
+            meanwhile.await;
+            let errors = vec![(NodeId::default(), RpcError::remote(RemoteCode::NoSpace, "full"))];
+            Err(QuorumError::NoQuorum { wanted: 1, answered: 0, errors }.into())
+        };
+        dots.insert(BucketId::default(), item(value), write).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_write_that_was_refused_for_lack_of_space_is_never_sent_again() {
+        let dots = Dots::new(Env::real());
+        store(&dots, "before").await;
+        let error = refuse(&dots, "refused", async {}).await;
+        assert!(matches!(error, K2vError::Unavailable(QuorumError::NoQuorum { .. })), "{error:?}");
+        assert_eq!(store(&dots, "after").await, ["after"]);
+    }
+
+    #[tokio::test]
+    async fn a_refused_write_that_another_one_has_carried_has_an_unknown_outcome() {
+        let dots = Dots::new(Env::real());
+        let concurrent = async { assert_eq!(store(&dots, "second").await, ["first", "second"]) };
+        let error = refuse(&dots, "first", concurrent).await;
+        assert!(matches!(error, K2vError::Unavailable(QuorumError::PartlyRefused { .. })), "{error:?}");
     }
 }
