@@ -95,7 +95,8 @@ impl Tables {
         let Some(version) = row.live() else {
             return Ok(match (&stored, replaced) {
                 (None, _) => Effect::AddsTombstone,
-                (_, None) => Effect::Neutral,
+                // An equal stamp means that anti-entropy has delivered this row ahead of its write.
+                (Some(stored), None) if stored.stamp != row.stamp => Effect::Neutral,
                 _ => Effect::Deletes,
             });
         };
@@ -139,7 +140,7 @@ mod tests {
     use crate::samples::live_version;
     use crate::tables::Overlay;
     use hayloft_common::id::{BucketId, VersionId};
-    use hayloft_common::schema::{ObjectMetadata, ObjectState};
+    use hayloft_common::schema::{ObjectMetadata, ObjectState, Slot};
     use hayloft_common::stamp::Stamp;
     use hayloft_proto_rpc::message::table::WriteMode;
 
@@ -153,18 +154,33 @@ mod tests {
         RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
     }
 
-    #[test]
-    fn a_version_that_loses_to_its_stored_tombstone_is_no_new_data() {
+    fn current_tombstone(micros: u64) -> RowBytes {
+        let row: ObjectRow = codec::decode(&version_row(micros, None).bytes).unwrap();
+        RowBytes { table: TableId::Object, bytes: codec::encode(&ObjectRow { slot: Slot::Null, ..row }) }
+    }
+
+    fn priority_after(stored: RowBytes, write: &[RowBytes]) -> Priority {
         let (tables, engine) = (Tables::new(1), MemoryDisk::new().open().unwrap());
         let view = engine.snapshot();
         let mut overlay = Overlay::new(&*view);
-        tables.apply(&mut overlay, WriteMode::Merge, &[version_row(9, None)], 1).unwrap();
+        tables.apply(&mut overlay, WriteMode::Merge, &[stored], 1).unwrap();
         overlay.keep();
         engine.commit(overlay.into_batch(), true).unwrap();
+        tables.priority(&*engine.snapshot(), write).unwrap()
+    }
+
+    #[test]
+    fn a_version_that_loses_to_its_stored_tombstone_is_no_new_data() {
         for etag in ["e", ""] {
-            let priority =
-                |micros| tables.priority(&*engine.snapshot(), &[version_row(micros, Some(etag))]).unwrap();
+            let priority = |micros| priority_after(version_row(9, None), &[version_row(micros, Some(etag))]);
             assert_eq!((priority(8), priority(10)), (Priority::Deletion, Priority::NewData));
         }
+    }
+
+    #[test]
+    fn a_deletion_keeps_its_priority_if_repair_has_delivered_a_part_of_it() {
+        let deletion = [current_tombstone(9), version_row(9, Some(""))];
+        assert_eq!(priority_after(current_tombstone(9), &deletion), Priority::Deletion);
+        assert_eq!(priority_after(current_tombstone(8), &deletion), Priority::NewData, "it hides nothing");
     }
 }
