@@ -57,6 +57,11 @@ impl BlockStore {
         self.volume_of(disk).map_or(0, |volume| volume.allowance(Priority::Compaction))
     }
 
+    /// The bytes that were deleted from a disk since its file system last gave space back.
+    pub(crate) fn freed_bytes(&self, disk: DiskId) -> u64 {
+        self.volume_of(disk).map_or(0, |volume| volume.returns.lock().freed())
+    }
+
     /// The bytes that were deleted from a disk but have not become free, if that matters; and whether the file system has had time to free them.
     pub(crate) fn unreturned_bytes(&self, disk: DiskId) -> (u64, bool) {
         self.volume_of(disk).map_or((0, false), |volume| {

@@ -38,6 +38,10 @@ impl Returns {
         self.other
     }
 
+    pub(super) fn freed(&self) -> u64 {
+        self.freed
+    }
+
     fn unreturned(&self) -> u64 {
         self.other.saturating_sub(self.level).min(self.freed)
     }

@@ -9,11 +9,13 @@ use crate::net::HostId;
 use crate::world::{SHARED_SEGMENT, World};
 use anyhow::ensure;
 use hayloft_gateway::data::{BodyChecks, Deletion, PutObject};
+use hayloft_storage::disk::Disk as _;
 use hayloft_storage::workers::disks::compaction;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const OBJECTS: usize = 96;
+const OTHER_FILE: &str = "other";
 /// Several rounds of the compaction worker.
 const COMPACTION_TIME: Duration = Duration::from_mins(2);
 
@@ -52,10 +54,20 @@ pub(super) async fn check(ctx: &SimContext) -> anyhow::Result<()> {
     if hosts.iter().any(|host| is_stalled(world, *host)) {
         ctx.tally("space: compaction stopped beside a snapshot");
     }
+    // Another program takes more space than the snapshot will give back.
+    let disks: Vec<_> = hosts.iter().flat_map(|host| world.disks(*host)).collect();
+    for disk in &disks {
+        disk.create_filled(OTHER_FILE, &[&vec![0; OBJECTS * LARGE as usize]], false)?;
+    }
+    sleep(COMPACTION_TIME / 2).await;
     set_snapshots(world, &hosts, false);
     sleep(COMPACTION_TIME).await;
     for host in hosts {
         ensure!(!is_stalled(world, host), "{} does not compact after the snapshot is gone", world.name(host));
+    }
+    for disk in disks {
+        disk.remove(OTHER_FILE)?;
+        disk.sync_dir("")?;
     }
     Ok(())
 }

@@ -57,8 +57,11 @@ const STALLED: &str =
 
 #[derive(Clone, Copy)]
 struct Stall {
-    /// Space has come back once [`crate::blocks::BlockStore::other_usage`] is below this.
-    level: u64,
+    /// The highest [`crate::blocks::BlockStore::other_usage`] during the stall. Other files may grow meanwhile, so only a fall from it shows
+    /// that space has come back.
+    peak: u64,
+    /// The space of the segment whose removal freed nothing.
+    held: u64,
     since: Duration,
     length: Duration,
 }
@@ -93,8 +96,11 @@ struct SegmentProgress {
 enum Batch {
     Unfinished(SegmentProgress),
     Freed,
-    /// The segment is removed, but most of its space is still in use. The value is for [`Stall::level`].
-    Fruitless(u64),
+    /// The segment is removed, but most of its space is still in use. The fields are those of [`Stall`].
+    Fruitless {
+        peak: u64,
+        held: u64,
+    },
 }
 
 /// The segments of a disk that compaction may choose from.
@@ -170,15 +176,15 @@ impl Compaction {
         })?;
         match batch {
             Batch::Unfinished(progress) => *self.in_progress.lock() = Some(progress),
-            Batch::Fruitless(level)
+            Batch::Fruitless { peak, held }
                 if !background.node.control.planted.has(PlantedBug::CompactionUnchecked) =>
             {
                 let mut stalls = self.stalls.lock();
                 let length =
                     stalls.get(&segment.0).map_or(FIRST_STALL, |last| MAX_STALL.min(last.length * 4));
-                stalls.insert(segment.0, Stall { level, since: background.node.env.now(), length });
+                stalls.insert(segment.0, Stall { peak, held, since: background.node.env.now(), length });
             }
-            Batch::Freed | Batch::Fruitless(_) => {}
+            Batch::Freed | Batch::Fruitless { .. } => {}
         }
         Ok(Next::Again)
     }
@@ -188,9 +194,14 @@ impl Compaction {
         let Some(stall) = self.stalls.lock().get(&disk).copied() else { return false };
         let usage =
             tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.other_usage(disk, false)).await;
-        let is_over = matches!(usage, Ok(Ok(usage)) if usage < stall.level);
+        let usage = usage.ok().and_then(Result::ok).unwrap_or(stall.peak);
+        // The more is held, the less can other programs' deletions look like that of a snapshot.
+        let held = stall.held.max(node.blocks.store.freed_bytes(disk));
+        let is_over = stall.peak.saturating_sub(usage) > held / 2;
         if is_over || node.env.now() >= stall.since + stall.length * 2 {
             self.stalls.lock().remove(&disk);
+        } else {
+            self.stalls.lock().insert(disk, Stall { peak: stall.peak.max(usage), ..stall });
         }
         !is_over && node.env.now() < stall.since + stall.length
     }
@@ -345,12 +356,17 @@ async fn remove_segment(
     let usage = store.segments(disk).get(&segment).copied().unwrap_or_default();
     let allocated = usage.file_bytes.saturating_sub(usage.hole_bytes);
     // The margin of a half keeps other writers' bytes from looking like a snapshot.
-    let level = store.other_usage(disk, false).await? + allocated / 2;
+    let before = store.other_usage(disk, false).await?;
+    let level = before + allocated / 2;
     store.remove_segment(disk, segment).await?;
     let is_fruitless = copied_bytes > 0
         && store.other_usage(disk, false).await? > level
         && store.other_usage(disk, true).await? > level;
-    Ok(if is_fruitless { Batch::Fruitless(level) } else { Batch::Freed })
+    Ok(if is_fruitless {
+        Batch::Fruitless { peak: before + allocated, held: allocated }
+    } else {
+        Batch::Freed
+    })
 }
 
 /// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
