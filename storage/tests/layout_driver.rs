@@ -1,7 +1,8 @@
 //! Layout changes advance automatically while some nodes are down, including the first driver.
 
-use crate::support::{TestCluster, retry, rows_of};
-use hayloft_common::layout::PartitionState;
+use crate::support::{TestCluster, deleted, read_request, retry, rows_of};
+use hayloft_common::layout::{ActiveLayout, PartitionState};
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queued_changes_proceed_while_the_first_driver_is_down_and_it_catches_up() {
@@ -33,6 +34,26 @@ async fn queued_changes_proceed_while_the_first_driver_is_down_and_it_catches_up
     // Once all replicas are complete, the intermediate node drops its partitions.
     retry("leftovers are gone", async || nodes.node(3).control.layout_store.leftovers().is_empty()).await;
     assert_eq!(rows_of(nodes.node(3)), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_overtakes_its_layout_is_served_when_the_layout_arrives() {
+    let nodes = TestCluster::with_three_members(3, 3).await;
+    nodes.until_stable(1).await;
+    let (caller, behind, request) = (nodes.node(0), nodes.node(1), read_request(&deleted("key", 0)));
+    // A busy machine may store the layout too late for the request.
+    retry("the request is served", async || {
+        let current = behind.control.cluster.layout();
+        let next = ActiveLayout { epoch: current.epoch + 1, ..(*current).clone() };
+        let call =
+            caller.control.cluster.request_at(next.epoch, behind.id, &request, Duration::from_secs(10));
+        let arrival = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            assert!(behind.control.cluster.learn(next).await);
+        };
+        tokio::join!(biased; call, arrival).0.is_ok()
+    })
+    .await;
 }
 
 /// Replaces node 2 with node 3 while node 2 is down and has the only copy of a block. Waits for the change to end.

@@ -2,7 +2,7 @@
 //!
 //! Every data request is checked here before anything is read or written (`common/docs/design.md`, "Layout"):
 //! - A request with an older layout epoch is refused with the current layout attached, so that the sender can update itself.
-//! - A request with a newer epoch is refused as not ready, and this node fetches the newer layout.
+//! - A request with a newer epoch makes this node fetch the newer layout. It is refused as not ready unless that arrives promptly.
 //! - A request for a partition that this node does not serve is refused.
 
 use super::StagedRows;
@@ -18,6 +18,10 @@ use hayloft_proto_rpc::cluster::Cluster;
 use hayloft_proto_rpc::error::{RemoteCode, RpcError};
 use hayloft_proto_rpc::membership::Membership;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request waits for the next layout. A layout is sent to all members at once, so this covers the differences between their links.
+const NEXT_EPOCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's view of the cluster, against which requests are admitted.
 pub struct Control {
@@ -34,6 +38,19 @@ pub struct Control {
 }
 
 impl Control {
+    /// Waits briefly for the layout of `epoch` if it is the next one, and returns the time spent. A refusal would make the sender wait for its
+    /// slowest replica, or send its data again.
+    pub(crate) async fn await_epoch(&self, epoch: u64) -> Duration {
+        if self.cluster.layout().epoch.checked_add(1) != Some(epoch) {
+            return Duration::ZERO;
+        }
+        self.membership.gossip_now();
+        let (began, mut epochs) = (self.cluster.env().now(), self.cluster.epochs());
+        // `check_epoch` refuses the request if the layout has not arrived.
+        let _ = tokio::time::timeout(NEXT_EPOCH_TIMEOUT, epochs.wait_for(|adopted| *adopted >= epoch)).await;
+        self.cluster.env().now().saturating_sub(began)
+    }
+
     /// Refuses a data request that was made under another epoch.
     pub(crate) fn check_epoch(&self, epoch: u64) -> Result<(), RpcError> {
         let layout = self.cluster.layout();

@@ -89,7 +89,10 @@ type HandlerResult = Result<(Bytes, Body), RpcError>;
 macro_rules! handlers {
     ($($module:ident { $($message:ident => $function:ident,)* })*) => {
         impl Service {
-            async fn dispatch(&self, call: Incoming) -> HandlerResult {
+            async fn dispatch(&self, mut call: Incoming) -> HandlerResult {
+                if checks_epoch(call.method) && let Some(epoch) = message::request_epoch(&call.head) {
+                    call.deadline = call.deadline.saturating_sub(self.node.control.await_epoch(epoch).await);
+                }
                 // Each handler's future is boxed separately. Otherwise every call would move a future as large as the largest one.
                 let response: futures::future::BoxFuture<'_, HandlerResult> = match call.method {
                     $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
@@ -98,6 +101,13 @@ macro_rules! handlers {
                     }
                 };
                 response.await
+            }
+        }
+
+        fn checks_epoch(method: u16) -> bool {
+            match method {
+                $($(message::$module::$message::METHOD => message::$module::$message::CHECKS_EPOCH,)*)*
+                _ => false,
             }
         }
 

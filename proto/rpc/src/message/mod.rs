@@ -108,6 +108,12 @@ pub fn decode_request<M: Message>(bytes: &[u8]) -> Result<Head<M>, MessageError>
     decode(M::NAME, bytes)
 }
 
+/// The epoch of an encoded request, without decoding its message.
+pub fn request_epoch(bytes: &[u8]) -> Option<u64> {
+    let (epoch, _) = hayloft_common::codec::split_value(bytes.get(1..)?)?;
+    decode("epoch", epoch).ok()
+}
+
 /// Encodes a reply.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     hayloft_common::codec::msgpack(&[], value).into()
