@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 150
     container:
       # Tests create network namespaces, and mount file systems.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: ["/usr/local/lib/android:/unused"]
     steps:
@@ -30,11 +30,13 @@ jobs:
         run: rm -rf /unused/*
       - name: Install what .ci/run expects
         run: |
-          apt-get update
-          apt-get install -y --no-install-recommends python3-venv
           rustup component add rustfmt clippy
           git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python and Node.js, which are too old in Debian
+        run: |
+          micromamba create --yes --quiet --prefix /opt/languages --channel conda-forge python=3.15 nodejs=26
+          echo /opt/languages/bin >>"$GITHUB_PATH"
       - run: .ci/run

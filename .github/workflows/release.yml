@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     container:
       # Debian 12, for its glibc. Podman needs the privileges to build an image inside a container.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     defaults:
       run:
@@ -30,8 +30,15 @@ jobs:
       - name: Install the tools
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends podman runc gh python3 dpkg-dev gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          apt-get install -y --no-install-recommends podman runc gh dpkg-dev gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
           rustup target add aarch64-unknown-linux-gnu
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Python, which is too old in Debian
+        run: |
+          micromamba create --yes --quiet --prefix /opt/languages --channel conda-forge python=3.15
+          echo /opt/languages/bin >>"$GITHUB_PATH"
       - uses: azure/setup-helm@v4
         with:
           version: v4.2.0

@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 /// Formats as `2030-01-01T00:00:00.000Z`. Out-of-range times are clamped to the end of the year 9999.
 pub fn write_iso(millis: u64) -> String {
     let timestamp = i64::try_from(millis).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let timestamp = timestamp.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC);
+    let timestamp = timestamp.unwrap_or(Timestamp::MAX).to_zoned_datetime(TimeZone::UTC);
     strtime::format("%Y-%m-%dT%H:%M:%S.%3fZ", &timestamp).unwrap_or_default()
 }
 

@@ -90,23 +90,33 @@ macro_rules! hex_id {
 
 hex_id!(
     /// A node: the 32 bytes of its Ed25519 public key.
-    NodeId, 32, "a node id"
+    NodeId,
+    32,
+    "a node id"
 );
 hex_id!(
     /// A cluster, derived from its RPC secret: nodes of different clusters never talk.
-    ClusterId, 16, "a cluster id"
+    ClusterId,
+    16,
+    "a cluster id"
 );
 hex_id!(
     /// A bucket; random, so that a deleted and recreated name is another bucket.
-    BucketId, 16, "a bucket id"
+    BucketId,
+    16,
+    "a bucket id"
 );
 hex_id!(
     /// One stored generation of an object, or of one part of an upload; random.
-    VersionId, 16, "a version id"
+    VersionId,
+    16,
+    "a version id"
 );
 hex_id!(
     /// A multipart upload; random. It becomes the version ID of the completed object.
-    UploadId, 16, "an upload id"
+    UploadId,
+    16,
+    "an upload id"
 );
 
 impl From<UploadId> for VersionId {

@@ -2,22 +2,22 @@
 
 use crate::hash::Hash;
 use crate::id::{BucketId, NodeId, UploadId, VersionId};
-use schemars::schema::{InstanceType, Schema, SchemaObject};
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use std::borrow::Cow;
 
 fn hexadecimal(bytes: usize, what: &str) -> Schema {
-    let mut schema =
-        SchemaObject { instance_type: Some(InstanceType::String.into()), ..SchemaObject::default() };
-    schema.string().pattern = Some(format!("^[0-9a-fA-F]{{{}}}$", 2 * bytes));
-    schema.metadata().description = Some(format!("{what}: {} hexadecimal digits.", 2 * bytes));
-    schema.into()
+    json_schema!({
+        "type": "string",
+        "pattern": format!("^[0-9a-fA-F]{{{}}}$", 2 * bytes),
+        "description": format!("{what}: {} hexadecimal digits.", 2 * bytes),
+    })
 }
 
 macro_rules! hexadecimal_schemas {
     ($($name:ident $what:literal,)*) => {$(
         impl JsonSchema for $name {
-            fn schema_name() -> String {
-                stringify!($name).to_owned()
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($name).into()
             }
 
             fn json_schema(_: &mut SchemaGenerator) -> Schema {

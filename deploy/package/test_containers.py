@@ -61,7 +61,7 @@ class Container:
         options += [f"--env={name}={value}" for name, value in variables.items()] + ([f"--ip={ip}"] if ip else [])
         podman("run", "--detach", *HARDENED, *LIMITS, *options, f"--volume={self.name}:/data", image, *command)
 
-    def ready(self) -> "Container":
+    def ready(self) -> Container:
         eventually(lambda: urllib.request.urlopen(f"{self.url}/minio/health/ready", timeout=5).close())
         return self
 

@@ -44,7 +44,7 @@ def unit(name: str) -> dict[str, str]:
 class Service:
     """What systemd does with a unit, where it does not run: its user, its command line, and the socket to notify."""
 
-    started: ClassVar[list["Service"]] = []
+    started: ClassVar[list[Service]] = []
 
     def __init__(self, name: str, directory: pathlib.Path) -> None:
         settings = unit(name)

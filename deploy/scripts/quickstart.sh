@@ -5,7 +5,7 @@
 #   deploy/scripts/quickstart.sh              all of that
 #   deploy/scripts/quickstart.sh --once       stop the cluster after the file has come back
 #
-# Needs a Rust toolchain (1.95 or newer), a C compiler, make, curl (7.76 or newer) and Python 3.
+# Needs a Rust toolchain (1.100 or newer), a C compiler, make, curl (7.76 or newer) and Python 3.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 once=${1:-}

@@ -22,17 +22,18 @@ install_nextest() {
     fi
 }
 
-# Prefers the system's Python, because distributions optimise theirs and version managers don't.
+is_usable_python() { "$1" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; }
+
 make_venv() {
     local python
-    .venv/bin/pip --version >/dev/null 2>&1 && return
-    for python in /usr/bin/python3 python3; do
-        if $python -c 'import ensurepip, tomllib' 2>/dev/null; then
+    is_usable_python .venv/bin/python && .venv/bin/pip --version >/dev/null 2>&1 && return
+    for python in python3 python3.15; do
+        if is_usable_python $python; then
             $python -m venv --clear .venv
             return
         fi
     done
-    fail "The tests need Python 3.11 or newer with its module venv (Debian: python3-venv). Install it, then run this again."
+    fail "The tests need Python 3.15 or newer with its module venv. Install it (conda-forge has it as python=3.15), then run this again."
 }
 
 python_tools() {

@@ -71,8 +71,9 @@ build() {
 lint_rust() {
     step "formatting, licences, features, imports"
     cargo fmt --all -- --check
-    python3 deploy/scripts/tidy.py
-    python3 deploy/scripts/imports.py
+    make_venv
+    .venv/bin/python deploy/scripts/tidy.py
+    .venv/bin/python deploy/scripts/imports.py
     step "clippy"
     compile clippy --workspace --all-targets -- --deny warnings
     # Without the simulator, no crate has test features.
@@ -257,10 +258,10 @@ apps)
     build
     step "applications"
     apps=$PWD/target/apps
-    [ -x "$apps/bin/python" ] || python3 -m venv "$apps"
-    # aiobotocore accepts only a few versions of botocore, which pip does not find by itself.
-    "$apps/bin/pip" install --quiet --disable-pip-version-check boto3==1.44.21 aiobotocore==3.11.0 'python-dateutil<3' \
-        ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1' deltalake==1.7.0
+    [ -x "$apps/bin/python" ] || .venv/bin/python -m venv "$apps"
+    # s3fs needs aiobotocore 3, and that accepts only a few versions of botocore, which pip does not find by itself.
+    "$apps/bin/pip" install --quiet --disable-pip-version-check boto3==1.45.11 aiobotocore==3.12.0 \
+        ansible==15.1.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.12.0' deltalake==1.8.0
     opentofu "$PWD/target/opentofu"
     HAYLOFT_APPS=$apps client_tests apps -k test_apps "$@"
     ;;
@@ -274,7 +275,7 @@ charts)
     step "Helm chart and Nomad job"
     chart_tools "$PWD/target/helm"
     make_venv
-    .venv/bin/pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0 python-hcl2==8.3.0
+    .venv/bin/pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0 python-hcl2==8.4.0
     .venv/bin/python deploy/scripts/check_charts.py
     step "workflows"
     actionlint .github/workflows/*.yml

@@ -40,7 +40,7 @@ def status(call: Any, **arguments: Any) -> int:
     return int(response["ResponseMetadata"]["HTTPStatusCode"])
 
 
-def rule(effect: str, who: "Caller | None", actions: str | list[str], *resources: str, **condition: Any) -> Statement:
+def rule(effect: str, who: Caller | None, actions: str | list[str], *resources: str, **condition: Any) -> Statement:
     """A statement about `who`, or about everybody. Resources are written without their ARN prefix."""
     statement = {
         "Effect": effect,
@@ -84,14 +84,14 @@ class Caller:
     clients: dict[str, Any] = field(default_factory=dict)
 
     @staticmethod
-    def with_rights(cluster: Cluster, bucket: str, *rights: str) -> "Caller":
+    def with_rights(cluster: Cluster, bucket: str, *rights: str) -> Caller:
         key = cluster.ctl("key", "create", f"key-{secrets.token_hex(4)}")
         if rights:
             cluster.ctl("bucket", "allow", bucket, *(f"--{right}" for right in rights), "--key", key["accessKeyId"])
         return Caller(cluster, key["accessKeyId"], key["secretAccessKey"])
 
     @staticmethod
-    def owner(cluster: Cluster) -> "Caller":
+    def owner(cluster: Cluster) -> Caller:
         return Caller(cluster, cluster.s3["access_key"], cluster.s3["secret_key"])
 
     def client(self, signature: str = "s3v4", service: str = "s3") -> Any:
@@ -124,7 +124,7 @@ class Caller:
             client.meta.events.register_last("request-created", restore_body)
         return client
 
-    def session(self, *statements: Statement) -> "Caller":
+    def session(self, *statements: Statement) -> Caller:
         policy = document(*({name: part for name, part in one.items() if name != "Principal"} for one in statements))
         role = {"RoleArn": "arn:aws:iam::000000000000:role/any", "RoleSessionName": "test"}
         made = self.client(service="sts").assume_role(Policy=policy, **role)["Credentials"]

@@ -31,7 +31,7 @@ class Request:
 
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    server: "Receiver"
+    server: Receiver
 
     def do_POST(self) -> None:
         headers = {name.lower(): value for name, value in self.headers.items()}

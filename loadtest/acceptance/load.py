@@ -29,7 +29,7 @@ class Load:
         self.done = 0
         self.clients, self.threads = clients, list[threading.Thread]()
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         self.stop.clear()
         self.threads = [threading.Thread(target=self.run, args=(n,)) for n in range(self.clients)]
         for thread in self.threads:
@@ -52,7 +52,7 @@ class Load:
         except BaseException as error:
             self.failed.append(error)
 
-    def one_object(self, client: "Client", key: str, draw: random.Random) -> None:
+    def one_object(self, client: Client, key: str, draw: random.Random) -> None:
         where = {"Bucket": self.bucket, "Key": key}
         body: bytes | None = draw.randbytes(draw.choice(SIZES))
         kind = draw.randrange(10)
@@ -66,7 +66,7 @@ class Load:
         self.objects[key] = body
         assert read(client, where) == body, f"{key} is not what was written last"
 
-    def one_item(self, client: "Client", key: str, draw: random.Random) -> None:
+    def one_item(self, client: Client, key: str, draw: random.Random) -> None:
         token = client.k2v(self.bucket, lambda k2v: k2v.get("load", key, accept="application/json")).token
         value = None if draw.randrange(5) == 0 and token else draw.randbytes(50)
         repeats = client.repeats

@@ -48,7 +48,7 @@ class Home:
         }
         self.s3 = {"endpoints": [f"http://127.0.0.1:{s3}"], "region": "hayloft", "access_key": "", "secret_key": ""}
 
-    def __enter__(self) -> "Home":
+    def __enter__(self) -> Home:
         for name, config in [*(("storage", path) for path in self.storage), ("gateway", self.gateway)]:
             with (self.data.parent / f"{config.stem}.log").open("ab") as log:
                 program = self.programs / f"hayloft-{name}"

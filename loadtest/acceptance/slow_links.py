@@ -45,8 +45,8 @@ def advance(method: str, peer: socket.socket, size: int) -> int | None:
 class Crowd:
     """What slow transfers have done so far."""
 
-    aborted: "Synchronized[int]"
-    moved_bytes: "Synchronized[int]"
+    aborted: Synchronized[int]
+    moved_bytes: Synchronized[int]
 
 
 def run_crowd(transfers: list[tuple[str, str]], rate: int, counts: Crowd, started: Event) -> None:

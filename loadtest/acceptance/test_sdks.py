@@ -107,7 +107,7 @@ def test_java_sdk_2(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
     folder = built(
         "java",
         ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars", "-DincludeScope=runtime"],
-        [*javac, "-Xlint:all", "-Werror", "-cp", "jars/*", "-d", "classes", "Session.java"],
+        [*javac, "--release", "25", "-Xlint:all", "-Werror", "-cp", "jars/*", "-d", "classes", "Session.java"],
     )
     trust = []
     if endpoint.certificate:

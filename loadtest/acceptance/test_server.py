@@ -46,13 +46,13 @@ class Server:
         self.launcher: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self, **variables: str) -> "Server":
+    def start(self, **variables: str) -> Server:
         with self.log.open("wb") as log:
             command = [*self.launcher, BIN / "hayloft", "server", self.dir, *self.options]
             self.process = subprocess.Popen(command, env={**ENVIRONMENT, **variables}, stdout=log, stderr=log)
         return self
 
-    def ready(self) -> "Server":
+    def ready(self) -> Server:
         def is_ready() -> bool:
             assert self.process and self.process.poll() is None, self.log.read_text()
             return bool(re.search("Hayloft (is ready|runs) as", self.log.read_text()))

@@ -22,7 +22,7 @@ pub(crate) fn account(nodes: &[Measured]) -> SpaceAccount {
             account.live_bytes += disk.live_bytes;
             account.retained_bytes += disk.retained_bytes;
             account.reclaimable_bytes += disk.dead_bytes;
-            let (id, available) = disk.id.map(|id| store.file_system(id)).unwrap_or_default();
+            let (id, available) = disk.id.map_or_default(|id| store.file_system(id));
             file_systems.push((id, Space { available, total: disk.total }));
         }
         file_systems.extend(rows.metadata_space.file_system());

@@ -294,7 +294,7 @@ async fn foreign_and_mixed_up_directories_are_refused_with_the_reason() {
     let index = MemoryIndex::default();
     let refused = |disk: &MemoryDisk, identity: Identity| {
         let opened = open_store(vec![memory(disk)], identity, small(), inline_env(), &index);
-        opened.err().map(|e| e.to_string()).unwrap_or_default()
+        opened.err().map_or_default(|e| e.to_string())
     };
     let disk = MemoryDisk::new("/data/one");
     let store = open(&[&disk], &index);

@@ -124,7 +124,7 @@ async fn run(engine: &Arc<dyn Engine>, queue: &CommitQueue, writes: &[Write]) {
         let partition_key = K2vItemRow::partition_key_of(&BUCKET, &write.partition_key);
         let row: Option<K2vItemRow> =
             TABLES().row(&*engine.snapshot(), &partition_key, write.sort_key.as_bytes()).unwrap();
-        let seen = row.filter(|_| write.seen).map(|row| row.item.context()).unwrap_or_default();
+        let seen = row.filter(|_| write.seen).map_or_default(|row| row.item.context());
         let value = write.value.map(|v| [v]);
         let insert = insert(&write.partition_key, &write.sort_key, seen, value.as_ref().map(|v| &v[..]));
         write_items(queue, &dots, vec![insert]).await;

@@ -134,7 +134,7 @@ proptest! {
     ) {
         let rows: Vec<_> = keys.iter().map(|k| row(k, Slot::Null, true)).collect();
         let (tables, engine) = store(&rows);
-        let from = bounds.0.map(|k| sort_key::encode(k.as_bytes())).unwrap_or_default();
+        let from = bounds.0.map_or_default(|k| sort_key::encode(k.as_bytes()));
         let to = bounds.1.map(|k| sort_key::encode(k.as_bytes()));
         let mut expected: Vec<_> = rows
             .iter()

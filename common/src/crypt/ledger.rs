@@ -29,7 +29,7 @@ pub fn start() {
 }
 
 pub fn finish() -> Summary {
-    LEDGER.take().map(|ledger| ledger.summary).unwrap_or_default()
+    LEDGER.take().map_or_default(|ledger| ledger.summary)
 }
 
 pub(super) fn record(key: &[u8], nonce: &[u8], plaintext: &[&[u8]]) {

@@ -221,7 +221,7 @@ fn parse_date(text: &str) -> Option<i64> {
         return Some(timestamp.as_millisecond());
     }
     let day: Date = text.parse().ok()?;
-    Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_millisecond())
+    Some(day.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp().as_millisecond())
 }
 
 impl Comparison {

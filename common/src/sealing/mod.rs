@@ -108,7 +108,7 @@ impl<'a> Requested<'a> {
 #[error(
     "the {} row {name:?}{} was rejected because {reason}",
     table.name(),
-    bucket.map(|bucket| format!(" of bucket {bucket}")).unwrap_or_default()
+    bucket.map_or_default(|bucket| format!(" of bucket {bucket}"))
 )]
 pub struct RejectedRow {
     pub table: TableId,
@@ -128,7 +128,7 @@ impl RejectedRow {
         let bucket = partition_key.first_chunk().filter(|_| is_in_bucket).map(|id| BucketId(*id));
         let name = match table {
             TableId::Object | TableId::Upload | TableId::Part => {
-                let key = crate::schema::sort_key::split(sort_key).map(|(key, _)| key).unwrap_or_default();
+                let key = crate::schema::sort_key::split(sort_key).map_or_default(|(key, _)| key);
                 String::from_utf8_lossy(&key).into_owned()
             }
             TableId::Key | TableId::Alias | TableId::AdminToken | TableId::K2vItem => {

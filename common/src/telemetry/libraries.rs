@@ -32,8 +32,16 @@ impl log::Log for Bridge {
         if let (log::Level::Trace, Some(listener)) = (record.level(), LISTENER.get()) {
             listener(record.target());
         }
-        self.0.log(record);
+        if !is_cache_advice(record) {
+            self.0.log(record);
+        }
     }
 
     fn flush(&self) {}
+}
+
+/// With many cores, lsm-tree warns for each keyspace that large filters may not fit a shard of its cache. Ours are partitioned, so they do.
+fn is_cache_advice(record: &log::Record<'_>) -> bool {
+    record.target() == "lsm_tree::tree"
+        && record.args().as_str().is_some_and(|text| text.starts_with("Cache shard capacity"))
 }

@@ -397,7 +397,7 @@ impl World {
         }
         op.plan.clock = op.plan.clock.max(above.micros);
         let again = self.broken == Broken::PlainAgain;
-        op.proposer = proposer(i, Some(tried.clone()).filter(|_| !again));
+        op.proposer = proposer(i, (!again).then_some(tried.clone()));
         op.run = Run::Paused;
     }
 

@@ -63,9 +63,7 @@ pub fn server_dir() -> Option<PathBuf> {
         .collect();
     match &dirs[..] {
         [dir] => Some(dir.clone()),
-        [] => {
-            Some(PathBuf::from(IMAGE_VOLUME)).filter(|_| is_main_process()).filter(|dir| is_server_dir(dir))
-        }
+        [] => is_main_process().then_some(PathBuf::from(IMAGE_VOLUME)).filter(|dir| is_server_dir(dir)),
         _ => None,
     }
 }

@@ -33,7 +33,7 @@ fn placeholder_key() -> Arc<KeyRow> {
 }
 
 fn rights_of(key: &KeyRow, bucket: BucketId) -> Permissions {
-    key.buckets.get(&bucket).map(|rights| rights.value).unwrap_or_default()
+    key.buckets.get(&bucket).map_or_default(|rights| rights.value)
 }
 
 /// The bucket's access rules, for a caller with no key rights.
@@ -53,7 +53,7 @@ fn access_of(bucket: &CallerAccess, key: Option<&Arc<KeyRow>>) -> EffectiveAcces
     if !is_addressable(row, key) {
         return no_access("none (the bucket has no name for this caller)");
     }
-    let permissions = key.map(|key| rights_of(key, row.id)).unwrap_or_default();
+    let permissions = key.map_or_default(|key| rights_of(key, row.id));
     let grants = effective::grants(&CallerAccess { permissions, ..bucket.clone() }, key);
     EffectiveAccess { summary: summary(&grants), grants }
 }

@@ -28,7 +28,7 @@ impl Admin {
         // Limit the total time, because listing gateways tries the nodes in sequence, which is slow if many are unresponsive.
         let gateways = tokio::time::timeout(DEADLINE * 2, self.announcer.gateways(false));
         let (nodes, gateways) = join(nodes, gateways).await;
-        let gateways = gateways.map(|gateways| gateways.records).unwrap_or_default();
+        let gateways = gateways.map_or_default(|gateways| gateways.records);
         Reports { nodes: nodes.into_iter().flatten().collect(), gateways }
     }
 

@@ -360,7 +360,7 @@ impl Admin {
 
     /// Describes the events that deleting the bucket may drop. Empty if there are none, or if the feed cannot be read.
     async fn undelivered_events(&self, id: BucketId) -> Vec<String> {
-        let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
+        let subscribers = self.feed_of(id).await.map_or_default(|feed| feed.subscribers);
         let waiting = subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
             let qualifier = if subscriber.backlog_capped { "more than " } else { "" };
             format!(

@@ -68,7 +68,7 @@ fn credential_details(body: &Value, is_update: bool) -> String {
 fn restore_details(action: &Action) -> String {
     let body = &action.request;
     details([
-        action.destination.as_ref().map(|name| format!("into the bucket \"{name}\"")).unwrap_or_default(),
+        action.destination.as_ref().map_or_default(|name| format!("into the bucket \"{name}\"")),
         text_if(&body["exact"], "newer objects deleted"),
         with_affixes("only under ", &body["prefix"], ""),
         with_affixes("only ", &body["key"], ""),
@@ -291,7 +291,7 @@ impl Admin {
             _ if body.get("bucketId").is_some() => bucket_change(endpoint, action)?,
             _ => self.cluster_change(endpoint, action),
         };
-        let nodes = action.nodes.as_ref().map(|nodes| format!(" on {nodes}")).unwrap_or_default();
+        let nodes = action.nodes.as_ref().map_or_default(|nodes| format!(" on {nodes}"));
         Some(format!("{}{nodes}{}", shorten(&sentence, MAX_DESCRIPTION_CHARS), counts(action)))
     }
 

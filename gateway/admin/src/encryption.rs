@@ -45,7 +45,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
 
 /// Rejects an imported roster that retires a key generation still in use, or that invites a gateway with outdated keys.
 fn check_key_order(before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
-    let keys: KeyState = before.map(Roster::key_state).unwrap_or_default();
+    let keys: KeyState = before.map_or_default(Roster::key_state);
     let refuse = |text: &str| Err(AdminError::conflict("KeysChanged", text));
     if after.key_state().oldest > keys.oldest {
         return refuse(

@@ -8,7 +8,7 @@ use hayloft_gateway_data::Right;
 
 /// The simplest request that is routed to `operation`.
 fn plain(operation: &Operation) -> TestRequest {
-    let query = operation.selected_by.first().map(|selector| format!("?{selector}")).unwrap_or_default();
+    let query = operation.selected_by.first().map_or_default(|selector| format!("?{selector}"));
     let object = if operation.level == Level::Object { "/k" } else { "" };
     let request = ask(operation.method, &format!("/bucket{object}{query}"));
     operation.required_headers.iter().fold(request, |request, header| {

@@ -122,7 +122,7 @@ fn a_presigned_url() {
     let target = format!(
         "/test.txt?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={KEY}%2F20130524%2Fus-east-1%2Fs3%2Faws4_request&X-Amz-Date={NOW}&X-Amz-Expires=86400&X-Amz-SignedHeaders=host&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"
     );
-    assert!(check("GET", &target, &[], "20130524T235959Z").unwrap().auth_source != AuthSource::Header);
+    assert_ne!(check("GET", &target, &[], "20130524T235959Z").unwrap().auth_source, AuthSource::Header);
     assert!(matches!(check("GET", &target, &[], "20130525T000001Z"), Err(AuthError::Expired { .. })));
     let added = check("GET", &target, &[("x-amz-acl", "private")], NOW);
     assert!(matches!(added, Err(AuthError::HeadersNotSigned(_))));

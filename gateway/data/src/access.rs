@@ -83,7 +83,7 @@ impl Rules {
         Ok(Self {
             policy: policy.map_err(|error| format!("the bucket's policy: {error}"))?,
             block: read(settings)?.unwrap_or_default(),
-            acl: read::<Acl>(settings)?.map(|acl| acl.canned).unwrap_or_default(),
+            acl: read::<Acl>(settings)?.map_or_default(|acl| acl.canned),
             acls_disabled: ownership.is_some_and(enforced),
         })
     }
@@ -125,7 +125,7 @@ impl Rules {
 
     /// The sets of object keys that the policy distinguishes: [`Rules::evaluate`] may decide differently for each set.
     pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
-        self.policy.as_ref().map(|policy| policy.regions(query, request, limit)).unwrap_or_default()
+        self.policy.as_ref().map_or_default(|policy| policy.regions(query, request, limit))
     }
 
     /// Whether the policy or the bucket's ACL could allow `query`, on some object and with some condition values.

@@ -263,7 +263,7 @@ impl Queue {
         if self.bytes_by_author.get(&author).unwrap_or(&0) + self.text.len() + 2 * lines.len()
             > MAX_QUEUED_BYTES
         {
-            let author = Some(author).filter(|_| self.dropped.len() < MAX_DROPPING_CLIENTS);
+            let author = (self.dropped.len() < MAX_DROPPING_CLIENTS).then_some(author);
             *self.dropped.entry(author).or_default() += 1;
         } else {
             *self.bytes_by_author.entry(author).or_default() += lines.len();

@@ -53,7 +53,7 @@ pub fn parse_http(text: &str) -> Option<u64> {
 }
 
 fn seconds(date: jiff::civil::DateTime) -> Option<u64> {
-    let timestamp = date.to_zoned(TimeZone::UTC).ok()?.timestamp();
+    let timestamp = date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp();
     u64::try_from(timestamp.as_second()).ok()
 }
 

@@ -57,12 +57,11 @@ impl Content {
             rest = tail;
             index += 1;
         }
-        let mut words = rest.chunks_exact_mut(8);
-        for chunk in &mut words {
-            chunk.copy_from_slice(&self.word(index));
+        let (words, last) = rest.as_chunks_mut();
+        for word in words {
+            *word = self.word(index);
             index += 1;
         }
-        let last = words.into_remainder();
         let take = last.len();
         last.copy_from_slice(&self.word(index)[..take]);
     }

@@ -239,7 +239,7 @@ fn listings_take_one_round_trip_while_another_site_writes() {
     QuietCluster::new().gateways(&[Duration::ZERO; 2]).run(|ctx| async move {
         put_small(&ctx, (0..200).map(|n| format!("key{n}"))).await;
         let write = async {
-            for n in 0.. {
+            for n in (0..300).cycle() {
                 quiet::put(&ctx, 1, &format!("key{}", n * 7 % 300), 10, None, Duration::ZERO).await.unwrap();
             }
         };

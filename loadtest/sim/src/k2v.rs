@@ -60,7 +60,7 @@ fn name(partition_key: &str, sort_key: &str) -> String {
 }
 
 fn values_of(item: Option<&Item>) -> BTreeSet<u64> {
-    let values = item.map(Item::values).unwrap_or_default();
+    let values = item.map_or_default(Item::values);
     // A value that is not a number is reported as never written.
     let number = |value: &Bytes| std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     values.into_iter().flatten().map(|value| number(value).unwrap_or(u64::MAX)).collect()

@@ -103,14 +103,14 @@ impl Actor<'_> {
         let result = result.await;
         self.ctx.count(operation, &result);
         let (outcome, op) = (outcome(&result), op(&result));
-        let error_text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let error_text = result.as_ref().err().map_or_default(ToString::to_string);
         log.event(
             self.actor,
             format!(
                 "{operation} [{}] since {:.3}: {outcome:?} {} {error_text}",
                 self.key,
                 start.as_secs_f64(),
-                op.as_ref().map(|op| format!("{op:?}")).unwrap_or_default()
+                op.as_ref().map_or_default(|op| format!("{op:?}"))
             ),
         );
         if let Some(op) = op {
@@ -469,7 +469,7 @@ impl VersionLog {
             for gateway in 0..ctx.world.knobs.gateways.len() {
                 Actor { ctx, records: self, actor: "t", gateway, key: &key }.check_quiescent().await;
             }
-            let events = self.keys.lock().get(&key).map(|key| key.events.clone()).unwrap_or_default();
+            let events = self.keys.lock().get(&key).map_or_default(|key| key.events.clone());
             for violation in versions(&events) {
                 ctx.record_violation(&key, violation);
             }

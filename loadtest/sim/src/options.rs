@@ -248,7 +248,7 @@ pub struct Options {
 
 /// The name of a value on the command line.
 pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    value.to_possible_value().map_or_default(|value| value.get_name().to_owned())
 }
 
 impl Options {

@@ -53,7 +53,7 @@ pub async fn run(env: &Env, args: &CrashArgs) -> Result<()> {
             Scenario::Clock => clock::run(&mut setup, args).await,
             Scenario::Memory => memory::run(&mut setup, args).await,
         };
-        let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        let name = scenario.to_possible_value().map_or_default(|value| value.get_name().to_owned());
         match result {
             Ok(summary) => println!("PASS {name}: {summary}"),
             Err(error) => {

@@ -49,7 +49,7 @@ pub async fn run(env: &Env, args: &ScenarioArgs) -> Result<()> {
     let mut all = BTreeMap::new();
     let mut failed = Vec::new();
     for name in names {
-        let title = name.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        let title = name.to_possible_value().map_or_default(|value| value.get_name().to_owned());
         println!("{title} (seed {seed})");
         let start = env.now();
         let mut cx = Context { env, args, seed, measurements: Measurements::default() };

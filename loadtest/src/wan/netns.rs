@@ -110,7 +110,7 @@ impl Namespaces {
     /// The command prefix that runs a program on `host`.
     pub(super) fn command_prefix(&self, host: usize) -> Vec<String> {
         let enter = |namespace: &String| ["ip", "netns", "exec", namespace].map(str::to_owned).to_vec();
-        let mut prefix = self.names[host].as_ref().map(enter).unwrap_or_default();
+        let mut prefix = self.names[host].as_ref().map_or_default(enter);
         if is_isolated() {
             // No later run could find the daemons of a killed one.
             prefix.extend(["setpriv", "--pdeathsig", "KILL"].map(str::to_owned));

@@ -104,11 +104,11 @@ struct RawRoleChange {
 }
 
 impl JsonSchema for RoleChange {
-    fn schema_name() -> String {
-        "RoleChange".to_owned()
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "RoleChange".into()
     }
 
-    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::schema::Schema {
+    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         RawRoleChange::json_schema(generator)
     }
 }

@@ -4,10 +4,9 @@ mod operations;
 
 use super::{Endpoint, ErrorBody};
 use operations::{Operation, Parameter};
-use schemars::SchemaGenerator;
-use schemars::r#gen::SchemaSettings;
-use schemars::schema::{SchemaObject, SingleOrVec};
-use schemars::visit::{Visitor, visit_schema_object};
+use schemars::generate::SchemaSettings;
+use schemars::transform::{RecursiveTransform, ReplaceConstValue};
+use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 /// Where gateways serve the document. It needs no token.
@@ -19,19 +18,19 @@ const DESCRIPTION: &str = "Dates are RFC 3339 strings and sizes are bytes. Field
 
 /// The whole document.
 pub fn document() -> Value {
-    let mut settings = SchemaSettings::draft2019_09();
-    "#/components/schemas/".clone_into(&mut settings.definitions_path);
-    let mut generator = settings.into_generator();
+    let mut generator = SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
+        // More generators of clients understand `enum` than `const`.
+        .with_transform(ReplaceConstValue::default())
+        .with_transform(RecursiveTransform(to_openapi))
+        .into_generator();
     let error = content(json!(generator.subschema_for::<ErrorBody>()));
     let mut paths = Map::new();
     for &endpoint in Endpoint::ALL {
         let method = endpoint.method().to_lowercase();
         paths.insert(endpoint.path(), json!({ method: operation(endpoint, &mut generator) }));
     }
-    let mut schemas = generator.take_definitions();
-    for schema in schemas.values_mut() {
-        ToOpenApi.visit_schema(schema);
-    }
+    let schemas = generator.take_definitions(true);
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Hayloft admin API", "version": env!("CARGO_PKG_VERSION"), "description": DESCRIPTION},
@@ -92,22 +91,15 @@ fn content(schema: Value) -> Value {
     json!({"application/json": {"schema": schema}})
 }
 
-/// Replaces what is specific to Rust or to JSON Schema 2019-09.
-struct ToOpenApi;
-
-impl Visitor for ToOpenApi {
-    fn visit_schema_object(&mut self, schema: &mut SchemaObject) {
-        visit_schema_object(self, schema);
-        if let Some(text) = schema.metadata.as_mut().and_then(|metadata| metadata.description.as_mut()) {
-            let words: Vec<&str> = text.split_whitespace().collect();
-            *text = words.join(" ").replace("[`", "`").replace("`]", "`");
-        }
-        if schema.format.as_deref().is_some_and(|format| format.starts_with("uint")) {
-            schema.format = Some("int64".to_owned());
-        }
-        let is_tuple = |items: &mut SingleOrVec<_>| matches!(items, SingleOrVec::Vec(_));
-        if let Some(items) = schema.array.as_mut().and_then(|array| array.items.take_if(is_tuple)) {
-            schema.extensions.insert("prefixItems".to_owned(), json!(items));
-        }
+/// Replaces what is specific to Rust.
+fn to_openapi(schema: &mut Schema) {
+    if let Some(Value::String(text)) = schema.get_mut("description") {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        *text = words.join(" ").replace("[`", "`").replace("`]", "`");
+    }
+    if let Some(Value::String(format)) = schema.get_mut("format")
+        && format.starts_with("uint")
+    {
+        "int64".clone_into(format);
     }
 }

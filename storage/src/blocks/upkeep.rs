@@ -215,7 +215,7 @@ impl BlockStore {
 
     /// The usage of each segment of a disk, from which compaction chooses its candidates.
     pub fn segments(&self, disk: DiskId) -> BTreeMap<u32, SegmentUsage> {
-        self.volume_of(disk).map(|volume| volume.usage.lock().segments()).unwrap_or_default()
+        self.volume_of(disk).map_or_default(|volume| volume.usage.lock().segments())
     }
 
     /// The segment of a disk that is appended to. May wait for the disk.

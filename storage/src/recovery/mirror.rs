@@ -553,7 +553,7 @@ impl Mirror {
         let trust = cluster.pool().trust();
         let saved = trust.saved_roster();
         self.inner.lock().roster = saved.as_ref().map(|saved| saved.roster.digest());
-        state.roster = saved.map(|saved| saved.encode()).unwrap_or_default();
+        state.roster = saved.map_or_default(|saved| saved.encode());
         let (points, node_key) = (self.point_ids().into_iter().collect(), trust.escrowed_key(&*env.entropy));
         let (update, changes) = (
             Arc::new(Update { state, database_bytes, points, cluster: trust.cluster(), node_key }),

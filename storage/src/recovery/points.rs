@@ -59,7 +59,7 @@ impl Points {
     /// The sequence numbers of all points that need `copy`.
     pub(super) fn requiring(&mut self, copy: &RetainedCopy) -> impl Iterator<Item = u64> {
         (0..self.copies.len())
-            .filter_map(move |index| Some(self.copies[index].sequence).filter(|_| self.requires(index, copy)))
+            .filter_map(move |index| self.requires(index, copy).then_some(self.copies[index].sequence))
     }
 
     fn requires(&mut self, index: usize, copy: &RetainedCopy) -> bool {

@@ -209,8 +209,7 @@ impl Run {
         if let Some(page) = self.cache.lock().get(&number) {
             return Ok(page.clone());
         }
-        let (previous_key, start) =
-            number.checked_sub(1).map(|at| self.index[at].clone()).unwrap_or_default();
+        let (previous_key, start) = number.checked_sub(1).map_or_default(|at| self.index[at].clone());
         let (last_key, end) = &self.index[number];
         let page = Arc::new(Page::read(&*self.file, start..*end).map_err(|error| Damage {
             file: self.name.clone(),

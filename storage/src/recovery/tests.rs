@@ -125,8 +125,9 @@ impl Model {
         let catalog = Catalog::load(&*self.disk).unwrap().unwrap_or_default();
         assert!(self.points.iter().all(|id| catalog.state(*id).is_some_and(|state| state.is_point)));
         for state in &catalog.states {
-            assert!(
-                contents(&view_of(&[&self.disk], state, OnDamage::Fail)).unwrap() == self.states[&state.id]
+            assert_eq!(
+                contents(&view_of(&[&self.disk], state, OnDamage::Fail)).unwrap(),
+                self.states[&state.id]
             );
         }
     }
@@ -160,7 +161,7 @@ fn every_state_matches_its_snapshot_across_merges_releases_and_crashes() {
                 model.write(Backlog::Compare, false).unwrap();
                 assert_eq!(model.disk.files().len(), model.copy.catalog().run_sizes().len() + 1);
             }
-            assert!(model.states[&model.newest().id] == contents(&*model.engine).unwrap());
+            assert_eq!(model.states[&model.newest().id], contents(&*model.engine).unwrap());
         }
     }
 }
@@ -232,7 +233,7 @@ fn a_comparison_stores_the_states_taken_meanwhile_or_leaves_no_files() {
     model.change(3000);
     model.write_under_load(Backlog::Compare, true, 3).unwrap();
     assert_eq!(model.states.len(), 4);
-    assert!(model.states[&model.newest().id] == contents(&*model.engine).unwrap());
+    assert_eq!(model.states[&model.newest().id], contents(&*model.engine).unwrap());
     model.check();
     let used = model.disk.used();
     model.disk.set_capacity(used + used / 2);
@@ -253,7 +254,7 @@ fn corruption_is_read_from_another_disk_or_reported_exactly_and_then_repaired() 
         let damaged = Arc::new(model.disk.copy());
         damaged.corrupt_random_file(seed).unwrap();
         assert_eq!(Catalog::load(&*damaged).unwrap().unwrap(), *model.copy.catalog());
-        assert!(contents(&view_of(&[&damaged, &model.disk], &state, OnDamage::Fail)).unwrap() == expected);
+        assert_eq!(contents(&view_of(&[&damaged, &model.disk], &state, OnDamage::Fail)).unwrap(), expected);
         let view = view_of(&[&damaged], &state, OnDamage::Skip);
         let (found, damage) = (contents(&view).unwrap(), view.damage());
         for entry @ (space, key) in expected.keys().chain(found.keys()) {

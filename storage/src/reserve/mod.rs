@@ -121,7 +121,7 @@ impl Reserve {
         self.idle_checks.store(0, Relaxed);
         let lower = |remaining: u64| (remaining != NO_LIMIT).then(|| remaining.saturating_sub(bytes));
         // The update fails if there is no limit to count against.
-        let _ = self.remaining.fetch_update(Relaxed, Relaxed, lower);
+        let _ = self.remaining.try_update(Relaxed, Relaxed, lower);
     }
 
     /// Whether the last trial may be long ago.

@@ -251,7 +251,7 @@ pub(super) fn store<R: React>(
     now_ms: u64,
 ) -> Result<(), TablesError> {
     let (old_row, old_stored) = old.unzip();
-    let counts = new.counts() - old_row.as_ref().map(R::counts).unwrap_or_default();
+    let counts = new.counts() - old_row.as_ref().map_or_default(R::counts);
     let follow_up = R::work(old_row.as_ref(), &new);
     let is_live = new.is_live();
     let EncodedRow { value, hash, detail } = stored::split_row(new, key, direct);

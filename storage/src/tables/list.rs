@@ -56,7 +56,7 @@ impl Tables {
             }
             lister.visit(view, key, value)
         })?;
-        let omitted = lister.omitter.map(Omitter::finish).unwrap_or_default();
+        let omitted = lister.omitter.map_or_default(Omitter::finish);
         Ok(ListKeysReply { entries: lister.entries, next, omitted, evidence: lister.evidence })
     }
 

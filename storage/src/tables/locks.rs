@@ -19,7 +19,7 @@ const COUNT_PAGE: usize = 500;
 pub(super) type RowReader<'a, R> = dyn Fn(&[u8]) -> Result<Option<R>, TablesError> + 'a;
 
 fn lock_of(version: &ObjectVersion) -> Lock {
-    version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
+    version.detail.as_ref().map_or_default(|detail| detail.metadata.lock())
 }
 
 impl Tables {

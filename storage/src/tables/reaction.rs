@@ -242,7 +242,7 @@ impl React for BlockRefRow {
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
         if old.is_some_and(Self::is_live) && !new.is_live() {
             vec![Work::CheckBlock { block: new.block }]
-        } else if new.is_live() && new.class > old.map(|old| old.class).unwrap_or_default() {
+        } else if new.is_live() && new.class > old.map_or_default(|old| old.class) {
             vec![Work::TrimBlock { block: new.block }]
         } else {
             Vec::new()

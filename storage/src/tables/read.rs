@@ -146,7 +146,7 @@ impl Tables {
             skips.push(page.rows.len() as u32 - 1);
             Ok(range::after_prefix(&[&base[..], &folder].concat()).map_or(Step::Stop, Step::Seek))
         })?;
-        let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
+        let omitted = page.omitter.map_or_default(Omitter::finish);
         Ok(ReadFoldersReply {
             rows: page.rows,
             next: page.next.map(ByteBuf::from),

@@ -37,9 +37,9 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
         table.row([
             bucket.global_aliases.join(", "),
             bucket.access.as_ref().map_or("unknown".into(), |access| access.labels.join(", ")),
-            size.map(|size| size.objects.to_string()).unwrap_or_default(),
-            size.as_ref().map(sizes).unwrap_or_default(),
-            size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
+            size.map_or_default(|size| size.objects.to_string()),
+            size.as_ref().map_or_default(sizes),
+            size.and_then(|size| size.quotas.max_size).map_or_default(human_size),
             bucket.created.get(..10).unwrap_or(&bucket.created).to_owned(),
             bucket.id.to_string()[..16].to_owned(),
             local.collect::<Vec<_>>().join(", "),

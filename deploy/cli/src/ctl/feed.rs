@@ -175,7 +175,7 @@ fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
             if subscriber.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
             format!("{}{}", subscriber.target, remote.unwrap_or_default()),
             format!("{}{}", subscriber.backlog, if subscriber.backlog_capped { "+" } else { "" }),
-            subscriber.oldest_secs.map(format_secs).unwrap_or_default(),
+            subscriber.oldest_secs.map_or_default(format_secs),
             state(subscriber),
         ]);
     }

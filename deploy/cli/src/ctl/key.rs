@@ -265,10 +265,10 @@ fn bucket_table(key: &KeyInfo) -> String {
         let granted = key.buckets.iter().find(|bucket| bucket.id == id);
         let effective = effective.iter().find(|bucket| bucket.id == id);
         table.row([
-            rights(granted.map(|bucket| bucket.permissions).unwrap_or_default()),
+            rights(granted.map_or_default(|bucket| bucket.permissions)),
             id.to_string()[..16].to_owned(),
             names.join(", "),
-            granted.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
+            granted.map_or_default(|bucket| bucket.local_aliases.join(", ")),
             effective.map_or_else(missing, |bucket| bucket.properties.labels.join(", ")),
             effective.map_or_else(missing, |bucket| bucket.access.summary.clone()),
         ]);

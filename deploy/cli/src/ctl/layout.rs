@@ -274,11 +274,8 @@ fn assignments(
         let capacity = capacity.or_else(disk_capacity).with_context(|| {
             format!("node {node} has no capacity yet and reports no free disk space: give its capacity (-c)")
         })?;
-        let tags = if assign.tags.is_empty() {
-            old.map(|role| role.tags).unwrap_or_default()
-        } else {
-            assign.tags.clone()
-        };
+        let tags =
+            if assign.tags.is_empty() { old.map_or_default(|role| role.tags) } else { assign.tags.clone() };
         let role = NodeRole { zone, capacity: Some(capacity), tags, witness };
         changes.push(RoleChange::Assign { id: *id, role });
     }

@@ -74,7 +74,7 @@ pub(super) fn show_current(layout: &ClusterLayout) -> String {
             (Some(usable), Some(capacity)) if capacity > 0 => {
                 format!("{} ({:.0}%)", human_size(usable), usable as f64 * 100.0 / capacity as f64)
             }
-            (usable, _) => usable.map(human_size).unwrap_or_default(),
+            (usable, _) => usable.map_or_default(human_size),
         };
         table.row([
             node.id.to_string()[..16].to_owned(),
@@ -82,7 +82,7 @@ pub(super) fn show_current(layout: &ClusterLayout) -> String {
             node.zone.clone(),
             capacity(node.capacity, node.witness),
             usable,
-            node.stored_partitions.map(|count| count.to_string()).unwrap_or_default(),
+            node.stored_partitions.map_or_default(|count| count.to_string()),
             node.tags.join(", "),
         ]);
     }

@@ -493,7 +493,7 @@ fn show_roster(info: &RosterInfo) -> String {
                 machine.zone.clone()
             },
             services,
-            machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
+            machine.node.or(machine.gateway).map_or_default(|key| key.short()),
             state,
         ]);
     }

@@ -443,13 +443,13 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
         "healthy": healthy, "status": status.as_u16(), "says": body,
         "problems": details.as_ref().map(|health| &health.problems), "health": details,
     });
-    let problems = details.as_ref().map(status::problems).unwrap_or_default();
+    let problems = details.as_ref().map_or_default(status::problems);
     let should_fail = !healthy || options.strict && details.as_ref().is_some_and(status::needs_attention);
     if options.quiet {
         return Ok(Report { json, text: String::new(), refusal: should_fail.then(String::new) });
     }
     let verdict = details.as_ref().map(status::verdict).or_else(|| healthy.then(|| body.clone()));
-    let text = verdict.map(|verdict| format!("{}\n", printable(&verdict))).unwrap_or_default() + &problems;
+    let text = verdict.map_or_default(|verdict| format!("{}\n", printable(&verdict))) + &problems;
     let refusal = should_fail.then(|| match &details {
         Some(_) if healthy => "the cluster needs attention".to_owned(),
         _ => format!("{} answers {status}: {}", client.url(), printable(&body)),

@@ -336,11 +336,11 @@ fn worker_row(node: &str, worker: &Worker) -> [String; 8] {
         node.to_owned(),
         worker.name.clone(),
         state(worker).into(),
-        worker.queue_length.map(|queue| queue.to_string()).unwrap_or_default(),
+        worker.queue_length.map_or_default(|queue| queue.to_string()),
         worker.progress.clone().unwrap_or_default(),
-        worker.eta_secs.map(format_secs).unwrap_or_default(),
+        worker.eta_secs.map_or_default(format_secs),
         worker.errors.to_string(),
-        last.map(|error| format!("{} ({})", error.message, ago(error.secs_ago))).unwrap_or_default(),
+        last.map_or_default(|error| format!("{} ({})", error.message, ago(error.secs_ago))),
     ]
 }
 
@@ -349,7 +349,7 @@ fn worker_details(node: &str, worker: &Worker) -> String {
     // Writing to a String cannot fail.
     let _ = writeln!(text, "  done:        {} items, {}", worker.items, human_size(worker.bytes));
     if let Some(progress) = &worker.progress {
-        let left = worker.eta_secs.map(|secs| format!(", {} left", format_secs(secs))).unwrap_or_default();
+        let left = worker.eta_secs.map_or_default(|secs| format!(", {} left", format_secs(secs)));
         let _ = writeln!(text, "  progress:    {progress}{left}");
     }
     if let Some(queue) = worker.queue_length {
@@ -520,8 +520,7 @@ async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
 }
 
 fn block_details(node: &str, info: &BlockDetails) -> String {
-    let part =
-        info.fragment.map(|index| format!("fragment ({}), ", Share::Fragment(index))).unwrap_or_default();
+    let part = info.fragment.map_or_default(|index| format!("fragment ({}), ", Share::Fragment(index)));
     let location = match &info.disk {
         Some(disk) if info.readable => format!("{part}{} bytes on {disk}", info.stored_bytes),
         Some(disk) => format!("{part}{} bytes on {disk}, which cannot be read", info.stored_bytes),

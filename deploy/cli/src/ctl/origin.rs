@@ -194,7 +194,7 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
             let json = client.without_timeout().post(Endpoint::RemoveBucketOrigin, &[], &body).await?;
             // A gateway of release 0.2 answers `null`.
             let status: Option<BucketOrigin> = read(Endpoint::RemoveBucketOrigin, &json)?;
-            let warnings = section("Warnings", &status.map(|status| status.warnings).unwrap_or_default());
+            let warnings = section("Warnings", &status.map_or_default(|status| status.warnings));
             Ok(Report::new(json, format!("Bucket {bucket} no longer uses the old store.\n{warnings}")))
         }
     }

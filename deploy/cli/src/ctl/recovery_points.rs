@@ -93,7 +93,7 @@ impl NodeNames {
 
 pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> anyhow::Result<Report> {
     // If the token may not read the cluster's status, the output shows node IDs without names.
-    let names = NodeNames(client.status().await.map(|status| status.nodes).unwrap_or_default());
+    let names = NodeNames(client.status().await.map_or_default(|status| status.nodes));
     // No timeout, because a node's first recovery point copies all its metadata.
     let no_timeout = client.without_timeout();
     match command {
@@ -212,7 +212,7 @@ fn summary_cells(summary: &RecoverySummary) -> [String; 6] {
         ),
     };
     let [oldest, newest] =
-        [summary.oldest_secs_ago, summary.newest_secs_ago].map(|secs| secs.map(ago).unwrap_or_default());
+        [summary.oldest_secs_ago, summary.newest_secs_ago].map(|secs| secs.map_or_default(ago));
     [count, oldest, newest, next, human_size(summary.retained_bytes), human_size(summary.mirror_bytes)]
 }
 

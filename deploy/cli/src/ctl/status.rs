@@ -135,7 +135,7 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth, shown: Shown) -> String
             role.map_or(no_role.into(), |role| role.zone.clone()),
             capacity.unwrap_or_default(),
             free.unwrap_or_default(),
-            role.map(|role| role.tags.join(", ")).unwrap_or_default(),
+            role.map_or_default(|role| role.tags.join(", ")),
             state(node, health),
             node.garage_version.clone().unwrap_or_default(),
         ]);

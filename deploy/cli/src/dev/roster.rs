@@ -50,7 +50,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
     }
     for ((node, _), saved) in daemons.iter().zip(files) {
         if saved.as_ref().is_none_or(|saved| saved.roster.digest() != roster.digest()) {
-            let addresses = saved.map(|saved| saved.addresses).unwrap_or_default();
+            let addresses = saved.map_or_default(|saved| saved.addresses);
             SavedRoster { roster: roster.clone(), addresses, epoch: 0 }.save(&node.roster(dir))?;
         }
     }

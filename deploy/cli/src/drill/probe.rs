@@ -69,7 +69,7 @@ impl Probe {
 
     /// Takes the samples collected since the previous call.
     pub(super) fn take(&self) -> Vec<Sample> {
-        self.samples.lock().map(|mut samples| std::mem::take(&mut *samples)).unwrap_or_default()
+        self.samples.lock().map_or_default(|mut samples| std::mem::take(&mut *samples))
     }
 }
 

@@ -146,8 +146,7 @@ impl Output {
     /// Prints and counts a problem, and returns its JSON.
     pub(super) fn problem(&mut self, Problem { kind, bucket, key, version, message }: Problem) -> Value {
         let bucket = bucket.map(|id| self.bucket_name(id));
-        let suffix =
-            version.filter(|id| id.is_versioned()).map(|id| format!(" (version {id})")).unwrap_or_default();
+        let suffix = version.filter(|id| id.is_versioned()).map_or_default(|id| format!(" (version {id})"));
         let line = match (bucket, &key) {
             (Some(bucket), Some(key)) => format!("Not recovered: {bucket}/{key}{suffix}: {message}"),
             (Some(bucket), None) => format!("Incomplete: {bucket}: {message}"),
@@ -191,7 +190,7 @@ impl Output {
                 human_size(done),
                 human_size(bytes),
                 human_size(rate),
-                left.map(|left| format!(", {left} left")).unwrap_or_default()
+                left.map_or_default(|left| format!(", {left} left"))
             )
         });
     }

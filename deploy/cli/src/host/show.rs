@@ -97,8 +97,8 @@ fn connection(peer: &PeerConnection) -> String {
     if !peer.is_connected {
         return peer.error.as_ref().map_or("DOWN".into(), |error| format!("DOWN: {error}"));
     }
-    let via = peer.via.as_ref().map(|bridge| format!(" through {bridge}")).unwrap_or_default();
-    let time = peer.round_trip_ms.map(|ms| format!(", {ms} ms")).unwrap_or_default();
+    let via = peer.via.as_ref().map_or_default(|bridge| format!(" through {bridge}"));
+    let time = peer.round_trip_ms.map_or_default(|ms| format!(", {ms} ms"));
     format!("connected{via}{time}")
 }
 

@@ -119,7 +119,7 @@ impl K2vClient {
     }
 
     fn request(&self, call: Call<'_>) -> Result<Request<Bytes>, HttpError> {
-        let key = call.partition_key.map(|key| format!("/{}", encode(key))).unwrap_or_default();
+        let key = call.partition_key.map_or_default(|key| format!("/{}", encode(key)));
         let path = format!("/{}{key}", encode(&self.bucket));
         let mut request = self.http.request(call.method, &path, &call.query);
         if let Some(token) = call.token {

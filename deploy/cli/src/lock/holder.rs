@@ -139,7 +139,7 @@ impl<O: Object> Lock<O> {
         let end = self.env.wall_millis().saturating_add(state.lease_ms);
         let end = jiff::Timestamp::from_millisecond(i64::try_from(end).unwrap_or(i64::MAX));
         LockState {
-            expires: end.map(|time| time.to_string()).unwrap_or_default(),
+            expires: end.map_or_default(|time| time.to_string()),
             write: hex::encode(self.env.random_bytes::<8>()),
             ..state
         }

@@ -117,7 +117,7 @@ impl Key {
 
     /// Release 0.4 stores this form.
     pub(crate) fn secret_as_typed(&self) -> &str {
-        self.secret.as_ref().map(Secret::expose).unwrap_or_default()
+        self.secret.as_ref().map_or_default(Secret::expose)
     }
 }
 
@@ -133,7 +133,7 @@ impl Bucket {
     }
 
     pub(crate) fn anonymous(&self) -> Anonymous {
-        self.anonymous.as_ref().map(|level| *level.get_ref()).unwrap_or_default()
+        self.anonymous.as_ref().map_or_default(|level| *level.get_ref())
     }
 
     pub(crate) fn has_versioning(&self) -> bool {

@@ -195,7 +195,7 @@ impl<'a> Plan<'a> {
 
     pub(crate) async fn apply(&mut self, client: &Client, change: &Change) -> anyhow::Result<()> {
         let result = self.cluster.set(client, self.declared, &change.item, change.to.as_ref()).await;
-        let line = change.line.map(|line| format!("line {line}: ")).unwrap_or_default();
+        let line = change.line.map_or_default(|line| format!("line {line}: "));
         result.with_context(|| format!("{line}cannot change the {}", change.item))
     }
 }

@@ -120,7 +120,7 @@ impl Provisioner<'_> {
                     continue;
                 };
                 let grant = key.buckets.iter().find(|known| known.id == info.id);
-                let granted = grant.map(|known| known.permissions).unwrap_or_default();
+                let granted = grant.map_or_default(|known| known.permissions);
                 let right = [id.clone(), level.to_owned(), info.id.to_string()];
                 if !granted.read || write && !granted.write || owner && !granted.owner {
                     client.allow(info.id, id, BucketPermissions { read: true, write, owner }).await?;
@@ -141,7 +141,7 @@ impl Provisioner<'_> {
             stored.and_then(|text| serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')).ok());
         if let Some(actions) = stored.as_ref().map(anonymous_actions)
             && !bucket.has_own_policy()
-            && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
+            && actions != declared_policy.as_ref().map_or_default(anonymous_actions)
         {
             let allowed =
                 if actions.is_empty() { "nothing".to_owned() } else { Vec::from_iter(actions).join(", ") };

@@ -317,7 +317,7 @@ fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bo
         );
     }
     if let (Some(roster), Some(_)) = (&machine.roster, outcome.capacity) {
-        let adopted = new_node.map(|node| node.adopted).unwrap_or_default();
+        let adopted = new_node.map_or_default(|node| node.adopted);
         adopt::describe(&adopted, roster, machine.node.id(), outcome);
         let (text, command) = next_step(roster, &outcome.zone, is_witness);
         outcome.next(text, &[command.into()]);

@@ -88,8 +88,7 @@ pub(super) async fn preview(
     let loss = mirror.forced_loss()?;
     let (node, epoch) = (mirror.state.node, mirror.layout.epoch);
     let lost: Vec<NodeId> = loss.others.iter().map(|(node, _)| *node).collect();
-    let choices =
-        installer.machine.roster.as_ref().map(|roster| roster.choices().clone()).unwrap_or_default();
+    let choices = installer.machine.roster.as_ref().map_or_default(|roster| roster.choices().clone());
     anyhow::ensure!(!lost.is_empty() || choices.abandons(epoch), ALREADY_ALONE);
     let is_set_up = config.is_some();
     // A node whose disks are full answers with an error, which says nothing about its peers.

@@ -166,7 +166,7 @@ async fn enrol(
         roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
     }
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
-    let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
+    let addresses = machine.node.saved.as_ref().map_or_default(|saved| saved.addresses.clone());
     let mut saved = SavedRoster { roster, addresses, epoch: 0 };
     let (merged, responders) =
         survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;

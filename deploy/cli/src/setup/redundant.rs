@@ -129,7 +129,7 @@ pub(super) fn write_nodes(
 }
 
 pub(super) fn nodes(machine: &Machine) -> Vec<StorageConfig> {
-    machine.node.config.as_ref().map(StorageConfig::nodes).unwrap_or_default()
+    machine.node.config.as_ref().map_or_default(StorageConfig::nodes)
 }
 
 pub(super) fn node_id(node: &StorageConfig) -> anyhow::Result<NodeId> {

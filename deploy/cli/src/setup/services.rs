@@ -51,8 +51,7 @@ pub(super) async fn start(
     }
     if !is_systemd_running(paths) {
         let command = |kind: &Kind| {
-            let user =
-                files.users.of(*kind).map(|user| format!("runuser -u {} -- ", user.name)).unwrap_or_default();
+            let user = files.users.of(*kind).map_or_default(|user| format!("runuser -u {} -- ", user.name));
             format!("{user}hayloft {} --config {}", kind.name(), shell_word(paths.config(*kind)))
         };
         outcome.start_commands = daemons.iter().map(command).collect();

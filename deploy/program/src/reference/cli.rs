@@ -71,5 +71,5 @@ fn labelled(label: &str, value: String) -> String {
 }
 
 fn text(help: Option<&StyledStr>) -> String {
-    help.map(|help| escape(&help.to_string())).unwrap_or_default()
+    help.map_or_default(|help| escape(&help.to_string()))
 }

@@ -41,7 +41,7 @@ const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; form-action 'no
 
 /// A header's value up to its parameters, in lower case.
 fn without_parameters(value: Option<&HeaderValue>) -> String {
-    let text = value.map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
+    let text = value.map_or_default(|value| String::from_utf8_lossy(value.as_bytes()));
     text.split(';').next().unwrap_or_default().trim_matches([' ', '\t']).to_ascii_lowercase()
 }
 

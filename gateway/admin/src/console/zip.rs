@@ -79,7 +79,7 @@ fn entry_name(key: &str) -> String {
 
 fn dos_time(modified_ms: u64) -> (u16, u16) {
     let time = i64::try_from(modified_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let time = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::UTC).datetime();
+    let time = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned_datetime(TimeZone::UTC).datetime();
     let part = |value: i8| u16::try_from(value).unwrap_or(0);
     let year = u16::try_from((i32::from(time.year()) - 1980).clamp(0, 127)).unwrap_or(0);
     (

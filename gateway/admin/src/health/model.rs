@@ -305,7 +305,7 @@ fn summary(
             unreadable_summary(facts, data_at_risk)
         }
         _ if stats.with_write_quorum < total => {
-            let suffix = redundancy_warning.map(|text| format!(" Also, {text}")).unwrap_or_default();
+            let suffix = redundancy_warning.map_or_default(|text| format!(" Also, {text}"));
             let reason = witness.filter(|witness| witness.spool_state == SpoolState::Full).map_or(
                 "uploads fail: too few nodes take writes".to_owned(),
                 |witness| {

@@ -390,10 +390,7 @@ impl Monitor {
         };
         let layout = cluster.layout();
         Facts {
-            replacements: roster
-                .as_ref()
-                .map(|roster| pending_replacements(roster, &layout))
-                .unwrap_or_default(),
+            replacements: roster.as_ref().map_or_default(|roster| pending_replacements(roster, &layout)),
             layout,
             staged,
             is_converting: roster_accepting_secret.is_some() && !is_recovering,
@@ -401,7 +398,7 @@ impl Monitor {
             mode: cluster.consistency_mode(),
             nodes: ids.into_iter().map(node).collect(),
             certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
-            certificate_renewal: self.tls.as_ref().map(|tls| tls.renewal()).unwrap_or_default(),
+            certificate_renewal: self.tls.as_ref().map_or_default(|tls| tls.renewal()),
             stored: state.stored,
             unavailable,
             encryption,
@@ -438,7 +435,7 @@ impl Monitor {
             lacks_keys: cluster.keys().is_err(),
             gateways_without_key: roster.gateways_without_key().map(name).collect(),
             removed_gateways_with_key: roster.removed_gateways_with_key().map(name).collect(),
-            progress: self.resealer.as_ref().map(|resealer| resealer.progress()).unwrap_or_default(),
+            progress: self.resealer.as_ref().map_or_default(|resealer| resealer.progress()),
             rejections,
             readmitted,
             now: self.now(),

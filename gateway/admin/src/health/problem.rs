@@ -90,7 +90,7 @@ impl Problem {
 
     pub(super) fn what(&self) -> String {
         let [measure, of] = self.measure.map_or_else(Default::default, |Measure { value, unit, of }| {
-            [Some(value), of].map(|number| number.map(|number| quantity(number, unit)).unwrap_or_default())
+            [Some(value), of].map(|number| number.map_or_default(|number| quantity(number, unit)))
         });
         self.kind.sentence(&Parts {
             subject: &self.subject.name,

@@ -138,7 +138,7 @@ fn node_without_role(facts: &Facts, id: NodeId) -> Option<Problem> {
         (Kind::NeededNodeDown, advice.to_owned())
     } else {
         let (command, flag) = if facts.is_machine(id) { ("remove", " --yes") } else { ("node forget", "") };
-        let loss = facts.abandoned_writes(id).map(|loss| format!("{loss} ")).unwrap_or_default();
+        let loss = facts.abandoned_writes(id).map_or_default(|loss| format!("{loss} "));
         let kind = if facts.is_bridge_only(id) { Kind::BridgeDown } else { Kind::UnassignedNodeDown };
         (kind, format!("{loss}If it is gone for good, run `hayloft {command} {}{flag}`.", facts.cli_name(id)))
     };

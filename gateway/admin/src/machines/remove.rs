@@ -30,7 +30,7 @@ fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
 }
 
 fn risks(roster: &Roster, facts: &Facts, machine: &Machine) -> Vec<String> {
-    let mut risks = machine.node.map(|node| removal_risks(facts, node)).unwrap_or_default();
+    let mut risks = machine.node.map_or_default(|node| removal_risks(facts, node));
     if !roster.is_secret_retired() {
         risks.push(
             "It could connect again with rpc_secret. First finish the conversion with `hayloft init --existing --finish`."
@@ -148,7 +148,7 @@ impl Admin {
         let is_enrolled = roster.member(self.announcer.id()).is_some();
         let refusal = refusal(roster, self.announcer.id(), &keys);
         let member = machine.filter(|machine| !machine.removed);
-        let mut risks = member.map(|machine| risks(roster, facts, machine)).unwrap_or_default();
+        let mut risks = member.map_or_default(|machine| risks(roster, facts, machine));
         let is_last = |gateway| roster.gateways().map(|member| member.id).eq([gateway]);
         let is_last_gateway = member.and_then(|machine| machine.gateway).is_some_and(is_last);
         risks.extend(refusal.clone().or_else(|| is_last_gateway.then(|| LAST_GATEWAY.to_owned())));

@@ -60,7 +60,7 @@ pub async fn send(
     let remote = origin.and_then(|(scheme, authority)| Remote::parse(&format!("{scheme}://{authority}")));
     let remote = remote.ok_or_else(|| FetchError::InvalidUrl(url.to_owned()))?;
     // Path and query stay as they are: Authentik's endpoints need their trailing slash.
-    let request = request.uri(parsed.path_and_query().map(ToString::to_string).unwrap_or_default());
+    let request = request.uri(parsed.path_and_query().map_or_default(ToString::to_string));
     let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json").body(body);
     let response = http.send(&remote, request.map_err(|e| protocol_error(url, e))?).await?;
     let status = response.status();

@@ -25,7 +25,7 @@ pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
         operation: operation.to_owned(),
         access_key: requester.key_id().unwrap_or_default().to_owned(),
         request_id: request.id.clone(),
-        address: requester.ip().map(|ip| ip.to_string()).unwrap_or_default(),
+        address: requester.ip().map_or_default(|ip| ip.to_string()),
         is_replica,
     })
 }

@@ -91,7 +91,7 @@ pub(super) async fn unpack(request: &mut S3Request, config: &S3Config, gateway: 
     if let Some(signed) = Signed::of(&fields)? {
         let (attempt, requester) = (Attempt::new(gateway), &mut request.requester);
         let result = signed.authenticate(&config.auth, requester.now_secs, &attempt).await;
-        let peer = requester.address.map(|address| address.to_string()).unwrap_or_default();
+        let peer = requester.address.map_or_default(|address| address.to_string());
         requester.caller = attempt.finish(&peer, result).await?;
         let sizes = form::check(&fields, &request.bucket, request.requester.now_secs * 1000);
         request.allowed_sizes = Some(sizes.map_err(|error| match error {

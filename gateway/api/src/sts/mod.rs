@@ -267,8 +267,7 @@ fn error_document(error: &S3Error, id: &str) -> XmlWriter {
 
 impl<H: Handler> Handler for WithSts<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
-        let content_type =
-            request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let content_type = request.headers().get(header::CONTENT_TYPE).map_or_default(HeaderValue::as_bytes);
         let is_form = request.method() == Method::POST
             && content_type.starts_with(b"application/x-www-form-urlencoded");
         // AWS's own example, and some SDKs, put every parameter into the URL.

@@ -262,7 +262,7 @@ pub(crate) fn sha256(data: &[u8]) -> String {
 pub(crate) fn amz_date(skew: i64) -> String {
     let now = jiff::Timestamp::from_microsecond(Env::real().wall_micros() as i64).unwrap();
     let then = now.checked_add(jiff::SignedDuration::from_secs(skew)).unwrap();
-    jiff::fmt::strtime::format("%Y%m%dT%H%M%SZ", &then.to_zoned(jiff::tz::TimeZone::UTC)).unwrap()
+    jiff::fmt::strtime::format("%Y%m%dT%H%M%SZ", &then.to_zoned_datetime(jiff::tz::TimeZone::UTC)).unwrap()
 }
 
 /// A signed head, and what is needed to sign its chunks.

@@ -386,7 +386,7 @@ impl<'a> Receiver<'a> {
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
     async fn finish(&mut self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
-            let plain = last.map(BlockBuffer::into_plain).unwrap_or_default();
+            let plain = last.map_or_default(BlockBuffer::into_plain);
             let digests = self.digester.finish_with(&plain);
             return Ok((digests, Content::Inline(self.blocks.inline(plain, self.customer_key))));
         }

@@ -57,11 +57,8 @@ impl Control {
             None => self.alias_target(name, fresh).await?.ok_or_else(|| self.missing_bucket(name))?,
         };
         let bucket = self.bucket_of(id, name, fresh).await?;
-        let permissions = row
-            .as_ref()
-            .and_then(|row| row.buckets.get(&id))
-            .map(|permissions| permissions.value)
-            .unwrap_or_default();
+        let permissions =
+            row.as_ref().and_then(|row| row.buckets.get(&id)).map_or_default(|permissions| permissions.value);
         Ok(CallerAccess { bucket, permissions, rules: self.settings(id).await?.rules()? })
     }
 
@@ -414,7 +411,7 @@ fn name_taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
 }
 
 fn bucket_key(key: &KeyRow, id: BucketId) -> Option<BucketKey> {
-    let permissions = key.buckets.get(&id).map(|p| p.value).unwrap_or_default();
+    let permissions = key.buckets.get(&id).map_or_default(|p| p.value);
     let local_aliases: Vec<String> = key
         .local_aliases
         .iter()

@@ -40,7 +40,7 @@ impl Control {
     #[boxed]
     pub async fn encryption_rule(&self, bucket: BucketId) -> DomainResult<EncryptionRule> {
         let setting = self.settings(bucket).await?.get::<BucketEncryption>()?;
-        Ok(setting.map(BucketEncryption::into_rule).unwrap_or_default())
+        Ok(setting.map_or_default(BucketEncryption::into_rule))
     }
 
     /// Fails if the cluster cannot provide the setting's default.

@@ -123,7 +123,7 @@ impl Control {
         let next = Confirmations {
             proof: stored.proof,
             is_finished: items.is_none(),
-            items: items.map(|new| stored.items.iter().cloned().chain(new).collect()).unwrap_or_default(),
+            items: items.map_or_default(|new| stored.items.iter().cloned().chain(new).collect()),
         };
         let json = serde_json::to_vec(&next).map_err(|error| DomainError::Internal(error.to_string()))?;
         if json.len() > MAX_SETTING {

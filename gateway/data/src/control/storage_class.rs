@@ -35,7 +35,7 @@ pub struct ClassConversion {
 impl Settings {
     /// The class that the bucket is set to. It applies only while erasure coding is on.
     pub fn default_class(&self) -> DomainResult<StorageClass> {
-        Ok(self.get::<DefaultClass>()?.map(|setting| setting.class).unwrap_or_default())
+        Ok(self.get::<DefaultClass>()?.map_or_default(|setting| setting.class))
     }
 
     /// The conversion that was last requested, unless it was cancelled.

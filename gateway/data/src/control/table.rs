@@ -173,7 +173,7 @@ impl<R: Row + PartialEq, V: From<R> + Borrow<R> + Send + Sync> Table<R, V> {
         let mut proof = self.rows.changes.begin_read();
         let (rows, nodes) = self.rows.read_control_table::<R>().await?;
         proof.nodes = nodes;
-        let before = self.copy.lock().take().map(|(listing, _)| listing).unwrap_or_default();
+        let before = self.copy.lock().take().map_or_default(|(listing, _)| listing);
         let entry = |row: R| {
             let key = row.sort_key();
             let value = reuse(before.get(&key).cloned(), row);

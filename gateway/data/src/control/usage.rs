@@ -107,7 +107,7 @@ impl Usage {
     /// Checks a write against a count that was just made.
     pub(super) fn admit_by_count(self: &Arc<Self>, limit: &Limits, added: UsageCounts) -> QuotaCheck {
         let mut state = self.state.lock();
-        let counted = state.counted.map(|(_, counted)| counted).unwrap_or_default();
+        let counted = state.counted.map_or_default(|(_, counted)| counted);
         let with_pending = plus(counted, state.admitted_since_count);
         if let Some(n) = first_exceeded(limit, counted, added) {
             QuotaCheck::Exceeded(n, counted[n])

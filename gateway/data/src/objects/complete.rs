@@ -194,7 +194,7 @@ fn verify(expected: &ExpectedChecksum, found: Option<&Checksum>, parts: &[PartEn
     if matches {
         return Ok(());
     }
-    let suffix = |count| expected.parts.map(|_| format!("-{count}")).unwrap_or_default();
+    let suffix = |count| expected.parts.map_or_default(|_| format!("-{count}"));
     Err(DomainError::BadChecksum {
         algorithm: found.algorithm,
         expected: hex::encode(&expected.value) + &suffix(expected.parts.unwrap_or_default()),

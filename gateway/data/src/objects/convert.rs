@@ -41,7 +41,7 @@ fn has_plain_blocks(version: &ObjectVersion) -> bool {
 }
 
 fn lock_of(version: &ObjectVersion) -> Lock {
-    version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
+    version.detail.as_ref().map_or_default(|detail| detail.metadata.lock())
 }
 
 /// Replaces a version's blocks, provided that they have not changed since `source` was read.

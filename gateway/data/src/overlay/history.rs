@@ -81,8 +81,7 @@ pub async fn history_of(remote: &dyn RemoteBucket, key: &str) -> DomainResult<Hi
     Ok(remote
         .head(key, None)
         .await?
-        .map(|remote_head| sole_version(key, remote_head.head.version))
-        .unwrap_or_default())
+        .map_or_default(|remote_head| sole_version(key, remote_head.head.version)))
 }
 
 /// The history of an object in a store without versioning.

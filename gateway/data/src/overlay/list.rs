@@ -112,7 +112,7 @@ impl Overlay {
                 out.entries.push(entry);
             }
             if is_truncated || (end.is_some() && out.entries.len() == max) {
-                let last = out.entries.last().map(Listed::name).unwrap_or_default();
+                let last = out.entries.last().map_or_default(Listed::name);
                 out.next = Some(format!("{TOKEN_PREFIX}{}", BASE64.encode(last)));
                 return Ok(out);
             }

@@ -152,8 +152,7 @@ impl Past {
     /// The bucket that an earlier restore may have created for `former`, so that a repeat creates no second one.
     #[boxed]
     pub async fn successor_of(&self, former: BucketId) -> DomainResult<Option<Bucket>> {
-        let names =
-            self.control_row::<BucketRow>(&former.0).await?.map(|row| row.names()).unwrap_or_default();
+        let names = self.control_row::<BucketRow>(&former.0).await?.map_or_default(|row| row.names());
         for name in [spare_name(former)].into_iter().chain(names) {
             match self.control.bucket_access(None, &name, true).await {
                 Ok(found) if self.has_same_owners(former, found.bucket.id()).await? => {

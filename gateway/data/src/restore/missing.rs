@@ -235,7 +235,7 @@ impl Past {
         let present = all(page.rows.iter().map(read).collect())
             .await?
             .into_iter()
-            .map(|row| row.map(|row| row.item).unwrap_or_default());
+            .map(|row| row.map_or_default(|row| row.item));
         let mut tombstones: std::collections::BTreeMap<_, _> = page
             .rows
             .iter()

@@ -62,7 +62,7 @@ impl Rows {
 
     /// Waits for the decision on an object's row, and finishes it if its writer does not.
     async fn decide(&self, read: ReadRow) -> DomainResult<Decision> {
-        let key = sort_key::split(&read.sort_key).map(|(key, _)| key).unwrap_or_default();
+        let key = sort_key::split(&read.sort_key).map_or_default(|(key, _)| key);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Never, Stamp::ZERO, None);
         let (stamp, lineage) = operation.read().await.map_err(|error| {
             DomainError::unavailable(format!(

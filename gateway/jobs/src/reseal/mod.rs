@@ -135,7 +135,7 @@ impl Worker<Gateway> for Reseal {
         const UNTIL_KEYS_CHANGE: Next = Next::After(Duration::MAX);
         let resealer = &self.resealer;
         let roster = resealer.trust().roster();
-        let keys = roster.as_deref().map(Roster::key_state).unwrap_or_default();
+        let keys = roster.as_deref().map_or_default(Roster::key_state);
         resealer.begin(keys, first_stage(roster.as_deref()));
         let Some((roster, goal)) = roster.as_deref().and_then(|roster| Some((roster, Goal::of(roster)?)))
         else {

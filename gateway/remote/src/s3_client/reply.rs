@@ -389,7 +389,7 @@ mod tests {
         );
         let tagging = "<Tagging><TagSet><Tag><Key>a b</Key><Value>1</Value></Tag></TagSet></Tagging>";
         assert_eq!(tags(tagging.as_bytes()).unwrap().to_header().as_deref(), Some("a%20b=1"));
-        assert!(message(b"<Error><Code>C</Code><Message>m</Message></Error>") == "m (C)");
+        assert_eq!(message(b"<Error><Code>C</Code><Message>m</Message></Error>"), "m (C)");
     }
 
     #[test]

@@ -408,8 +408,7 @@ impl Store for Replicas {
     ) -> Result<Put, StoreError> {
         let mut state = self.state.lock();
         let sets = ReplicaSets { sets: vec![state.nodes()], version: 1 };
-        let shard =
-            codec::decode::<ObjectRow>(&rows[0].bytes).map(|row| row.partition_key()).unwrap_or_default();
+        let shard = codec::decode::<ObjectRow>(&rows[0].bytes).map_or_default(|row| row.partition_key());
         let sent = rows.clone();
         let answers = state.send("write_rows", move |replica| {
             let applied = replica.write(WriteMode::Put, &sent)?;

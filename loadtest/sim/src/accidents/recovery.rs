@@ -228,7 +228,7 @@ pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Re
     let reported_loss = store.forced_loss().await;
     // The command refuses a node that has left the layout.
     if let Err(error) =
-        store.force_single_node_layout(world.bug.map(crate::options::planted).unwrap_or_default()).await
+        store.force_single_node_layout(world.bug.map_or_default(crate::options::planted)).await
     {
         world.log.event(FAULT, format!("force-new-cluster: {error}"));
     }

@@ -180,7 +180,7 @@ async fn recover(world: &World, host: HostId) -> anyhow::Result<bool> {
             saved.roster.choices().choose_survivor(id, layout.epoch, env.random_u64(), env.wall_millis());
         saved.roster = saved.roster.signed(&Statement::Choose(choice), &world.root_key())?;
         let epoch = saved.roster.choices().of_survivor(id).context("the choice has no effect")?.epoch;
-        store.force_chosen_layout(epoch, world.bug.map(crate::options::planted).unwrap_or_default()).await?;
+        store.force_chosen_layout(epoch, world.bug.map_or_default(crate::options::planted)).await?;
         disk.install(&saved);
     }
     world.metadata(host).crash(0);

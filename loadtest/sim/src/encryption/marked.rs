@@ -323,7 +323,7 @@ async fn read_all(daemon: RunningGateway) -> Result<Vec<String>, DomainError> {
     expect("the setting", setting == Some(origin()));
     let items = daemon.k2v.read(bucket.id(), "p", &["s".to_owned()], false).await;
     let item = items.map_err(as_domain)?.pop().flatten();
-    let values = item.as_ref().map(Item::values).unwrap_or_default();
+    let values = item.as_ref().map_or_default(Item::values);
     expect("the K2V item", values == [Some(&Bytes::from_static(ITEM_MARK.as_bytes()))]);
     Ok(mismatches)
 }

@@ -84,8 +84,7 @@ impl Targets {
         // Avoid a short `keep_read`. The delivery manager closes a feed without subscribers after that time, which must not happen before the targets
         // are configured.
         let trimming = if knobs.trimming == Trimming::ReadEvents { Trimming::Never } else { knobs.trimming };
-        let (store, planted) =
-            (targets.store.clone(), world.bug.map(crate::options::planted).unwrap_or_default());
+        let (store, planted) = (targets.store.clone(), world.bug.map_or_default(crate::options::planted));
         world.on_gateway_start(move |daemon| {
             daemon.gateway.overlay.set_connector(store.connector(&daemon.env));
             let retention = Some(trimming.retention());
@@ -148,7 +147,7 @@ impl Targets {
                 .ctx
                 .call(0, |daemon| async move { daemon.gateway.control.read_settings(bucket).await });
             let mut status =
-                settings.await.map(|settings| delivery::replicate::status(&settings, "")).unwrap_or_default();
+                settings.await.map_or_default(|settings| delivery::replicate::status(&settings, ""));
             found
                 .extend(objects.iter().filter_map(|(key, source)| self.difference(key, source, &mut status)));
         }

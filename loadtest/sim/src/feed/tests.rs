@@ -25,7 +25,7 @@ fn with_consumers<T>(
 ) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.feed, knobs.versions) = (Some(feed), false);
-        knobs.domain.planted = bug.map(crate::options::planted).unwrap_or_default();
+        knobs.domain.planted = bug.map_or_default(crate::options::planted);
     };
     QuietCluster::with(change).bug(bug).gateways(&[Duration::ZERO; 2]).run(|ctx| async move {
         let consumers = Consumers::start(&ctx).await.unwrap().unwrap();

@@ -302,8 +302,7 @@ impl Knobs {
     /// Picks the base settings: a cluster that authenticates with a shared secret and has no NAT.
     fn draw_with_secret(options: &Options) -> Self {
         let random = &mut rng(options.seed, "knobs");
-        let drawn = random.random_range(3..=6);
-        let nodes = options.nodes.unwrap_or(drawn).max(ZONES);
+        let nodes = options.nodes.unwrap_or(random.random_range(3..=6)).max(ZONES);
         let host = |random: &mut StdRng, zone| HostKnobs { zone, clock_offset: clock_offset(random) };
         let layout_every = random.random_bool(0.6).then(|| Duration::from_secs(random.random_range(2..20)));
         let spares = if layout_every.is_some() { random.random_range(0..=3) } else { 0 };
@@ -340,7 +339,8 @@ impl Knobs {
         // Storage nodes must enforce locks even if gateways don't check them.
         let only_nodes_check_locks = is_versions_workload
             && (options.bug == Some(Bug::NodeIgnoresLocks) || !versions_rng.random_bool(0.5));
-        domain.planted = (options.bug.map(crate::options::planted).unwrap_or_default())
+        let planted = options.bug.map_or_default(crate::options::planted);
+        domain.planted = planted
             .with_if(PlantedBug::GatewayIgnoresLocks, only_nodes_check_locks)
             // The checker of conditional writes assumes that each write happens at most once.
             .with_if(PlantedBug::NeverRepeat, conditional);

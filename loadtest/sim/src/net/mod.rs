@@ -319,7 +319,7 @@ impl SimNetwork {
 
     /// What the scanner has found.
     pub(super) fn found(&self) -> BTreeSet<&'static str> {
-        self.0.lock().scanner.as_ref().map(|scanner| scanner.found.clone()).unwrap_or_default()
+        self.0.lock().scanner.as_ref().map_or_default(|scanner| scanner.found.clone())
     }
 
     fn pipe(&self, link: Link) -> Arc<Mutex<Pipe>> {

@@ -114,8 +114,7 @@ impl World {
         let flips_bits = self.knobs.shares.as_ref().is_some_and(|shares| shares.flips_bits);
         let planted = self
             .bug
-            .map(crate::options::planted)
-            .unwrap_or_default()
+            .map_or_default(crate::options::planted)
             .with_if(PlantedBug::FlipFragmentBits, flips_bits);
         let mut space = self.state.lock().storage[host].metadata_space.clone();
         let space_limit = self.state.lock().storage[host].space_limit.clone();
@@ -239,7 +238,7 @@ impl World {
         let cluster = membership.cluster();
         self.attach(host, cluster);
         self.lies.watch(host, self.name(host), Role::Gateway, &membership);
-        cluster.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
+        cluster.plant_bugs(self.bug.map_or_default(crate::options::planted));
         let k2v = K2v::new(cluster.clone(), MAX_POLLS);
         let daemon = RunningGateway {
             gateway,

@@ -172,7 +172,7 @@ impl World {
         let secret = has_secret.then(Self::secret);
         let saved = self.pool_roster(host).or(saved);
         let trust = Trust::new(self.key(host), secret, saved, Some(disk.store(env.clone())))?;
-        trust.plant_bugs(self.bug.map(crate::options::planted).unwrap_or_default());
+        trust.plant_bugs(self.bug.map_or_default(crate::options::planted));
         trust.check_own_key()?;
         Ok(trust)
     }

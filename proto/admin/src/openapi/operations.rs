@@ -3,8 +3,7 @@
 use crate::{self as api, Endpoint};
 use hayloft_common::hash::Hash;
 use hayloft_common::plan::{Plan, PlanRequest};
-use schemars::schema::Schema;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use std::collections::BTreeMap;
 
 /// Returns a type's schema, and adds the named types that it uses to the generator.

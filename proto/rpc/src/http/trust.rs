@@ -66,7 +66,10 @@ fn config(
     configured: Vec<CertificateDer<'static>>,
     exact_match: ExactMatch,
 ) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the default provider supports the default versions");
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let verifier = Verifier { roots, configured, exact_match, algorithms };
     Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())

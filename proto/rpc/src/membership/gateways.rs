@@ -56,7 +56,7 @@ impl Directory {
         // A pool's gateway changes its zone when it has measured it.
         let earlier =
             entries.extract_if(.., |key, entry| *key == info.key() || entry.info.is_same_process(&info));
-        let mut traffic = earlier.last().map(|(_, entry)| entry.traffic).unwrap_or_default();
+        let mut traffic = earlier.last().map_or_default(|(_, entry)| entry.traffic);
         merge_samples(&mut traffic, samples);
         if entries.len() >= MAX_GATEWAYS
             && let Some(oldest) = entries

@@ -417,11 +417,8 @@ impl Membership {
     /// A node's advertised addresses, then its configured one. Skips addresses that this node also advertises: sites may reuse private addresses.
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
-        let own = self
-            .local_state
-            .as_ref()
-            .map(|local_state| local_state.lock().info.addresses.clone())
-            .unwrap_or_default();
+        let own =
+            self.local_state.as_ref().map_or_default(|local_state| local_state.lock().info.addresses.clone());
         let advertised = reported.iter().filter(|addr| !own.contains(addr)).cloned();
         advertised.chain(configured.filter(|addr| !reported.contains(addr))).collect()
     }

@@ -107,7 +107,7 @@ impl<M: Message> EarlyRead<M> {
     /// The replies of a read quorum.
     pub async fn quorum(mut self) -> Result<Vec<(NodeId, M::Reply)>, QuorumError> {
         self.collect(usize::MAX).await?;
-        Ok(self.round.map(|round| round.replies).unwrap_or_default())
+        Ok(self.round.map_or_default(|round| round.replies))
     }
 
     /// Waits until there are `min_replies` replies, or a quorum.

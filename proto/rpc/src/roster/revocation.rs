@@ -96,7 +96,7 @@ impl Roster {
             entry.signers() == [self.authority.root]
                 && matches!(entry.statement(), Some(Statement::Remove { keys, .. }) if keys.contains(&peer))
         };
-        let trust_chain = self.state.trust_chain.get(&own).map(Vec::as_slice).unwrap_or_default();
+        let trust_chain = self.state.trust_chain.get(&own).map_or_default(Vec::as_slice);
         let both = self.encode_if(|id, entry| trust_chain.contains(id) || revokes_peer(entry));
         if both.len() <= MAX_CREDENTIAL { both } else { self.credential(own) }
     }

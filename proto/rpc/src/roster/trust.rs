@@ -205,7 +205,7 @@ impl Trust {
 
     /// The key generations that are in use. A cluster without a roster is not encrypted.
     pub fn key_state(&self) -> KeyState {
-        self.state.read(|state| state.roster.as_ref().map(|roster| roster.key_state()).unwrap_or_default())
+        self.state.read(|state| state.roster.as_ref().map_or_default(|roster| roster.key_state()))
     }
 
     /// Completes when [`Trust::key_state`] is no longer `known`.

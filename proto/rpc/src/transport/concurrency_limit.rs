@@ -17,7 +17,7 @@ impl ConcurrencyLimit {
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Permit> {
         let take = |n| (n < self.limit).then_some(n + 1);
-        self.running.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).ok()?;
+        self.running.try_update(Ordering::AcqRel, Ordering::Acquire, take).ok()?;
         Some(Permit(self.clone()))
     }
 }

@@ -158,7 +158,7 @@ impl FramedSocket {
         let timer = Box::pin(tokio::time::sleep(limits.ping_interval));
         Self {
             mux: Multiplexer::new(end, settings),
-            progress: meter.as_ref().map(|meter| meter.progress.clone()).unwrap_or_default(),
+            progress: meter.as_ref().map_or_default(|meter| meter.progress.clone()),
             meter,
             end,
             kind: negotiated.kind,

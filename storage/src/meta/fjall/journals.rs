@@ -254,8 +254,8 @@ fn is_unknown_record(bytes: &[u8]) -> bool {
 /// `rest`.
 fn is_torn(rest: &[u8], at: u64) -> bool {
     let to_sector = (SECTOR - at % SECTOR) % SECTOR;
-    let sectors = rest.get(to_sector as usize..).unwrap_or_default().chunks_exact(SECTOR as usize);
-    !rest.ends_with(TRAILER) || sectors.into_iter().any(|sector| sector.iter().all(|byte| *byte == 0))
+    let (sectors, _) = rest.get(to_sector as usize..).unwrap_or_default().as_chunks();
+    !rest.ends_with(TRAILER) || sectors.contains(&[0; SECTOR as usize])
 }
 
 /// Truncates a journal to `intact_len` bytes and appends `records`.

@@ -1,7 +1,7 @@
 //! Works around a busy loop in fjall's first worker thread.
 //!
 //! That thread is reserved for flushes. It requeues each compaction request, and immediately dequeues it again while all other threads are busy.
-//! During a full compaction, that uses a core for minutes. In fjall 3.1.13 the only setting that avoids it is a single thread, which would stall
+//! During a full compaction, that uses a core for minutes. In fjall 3.1.14 the only setting that avoids it is a single thread, which would stall
 //! writes. The only Hayloft code that the loop calls is the logger, with one `trace` line per iteration and no lock held, so the loop is throttled
 //! there. The test fails if a later fjall spins without that line.
 

@@ -101,7 +101,7 @@ impl Drain {
             Err(error) => {
                 tracing::warn!(%disk, %error, "cannot move all data off a disk; retrying");
                 // A first failure is usually transient, such as a block that another node is about to replace.
-                status.obstacle = Some(error.to_string()).filter(|_| failed_passes > 0);
+                status.obstacle = (failed_passes > 0).then_some(error.to_string());
                 (Phase::Waiting(node.env.now() + RETRY.wait(failed_passes + 1)), failed_passes + 1)
             }
         };

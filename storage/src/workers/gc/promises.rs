@@ -173,7 +173,7 @@ impl Worker<Background> for Promises {
                 (pass.began, pass.waits) = (Some(now), 0);
                 pass.previously_seen = std::mem::take(&mut pass.seen);
             }
-            KeyRange { from: pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default(), to: None }
+            KeyRange { from: pass.from.as_ref().map_or_default(|from| from.to_vec()), to: None }
         };
         let page =
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));

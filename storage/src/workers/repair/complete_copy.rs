@@ -35,7 +35,7 @@ pub(super) async fn record_comparison(
             |error| tracing::debug!(peer = %source.peer.short(), %error, "cannot read a peer's losses"),
         )
         .ok();
-    let losses = peer.as_mut().map(|peer| std::mem::take(&mut peer.losses)).unwrap_or_default();
+    let losses = peer.as_mut().map_or_default(|peer| std::mem::take(&mut peer.losses));
     {
         let mut comparisons = background.sync.comparisons.lock();
         comparisons.by_peer.retain(|_, comparison| comparison.epoch == source.epoch);

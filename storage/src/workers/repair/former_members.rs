@@ -74,7 +74,7 @@ pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<N
             return Vec::new();
         }
         let response = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
-        let shares = response.map(|(reply, _)| reply.shares()).unwrap_or_default();
+        let shares = response.map_or_default(|(reply, _)| reply.shares());
         let held = request.blocks.into_iter().zip(shares).filter(|(_, share)| *share != Share::Nothing);
         held.map(|(block, _)| (block, peer)).collect()
     };

@@ -46,7 +46,7 @@ pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> R
         let cluster = &node.control.cluster;
         let epoch = cluster.layout().epoch;
         let response = cluster.request_at(epoch, holder, &HaveBlocks { blocks }, QUERY_DEADLINE).await;
-        (indexes, response.map(|reply| reply.shares()).unwrap_or_default())
+        (indexes, response.map_or_default(|reply| reply.shares()))
     });
     let mut shares_by_task: Vec<Vec<Share>> = vec![Vec::new(); tasks.len()];
     for (indexes, shares) in futures::future::join_all(calls).await {

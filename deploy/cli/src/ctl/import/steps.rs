@@ -40,8 +40,7 @@ fn describe(plan: &Plan, migrations: &Migrations) -> String {
     let mut text = String::new();
     for Key { id, name, create_bucket, expiration, .. } in &plan.keys {
         let can_create = if *create_bucket { ", may make buckets" } else { "" };
-        let expires =
-            expiration.as_ref().map(|at| format!(", expires {}", printable(at))).unwrap_or_default();
+        let expires = expiration.as_ref().map_or_default(|at| format!(", expires {}", printable(at)));
         let _ = writeln!(text, "key     {} ({}){can_create}{expires}", printable(id), printable(name));
     }
     for bucket in &plan.buckets {

@@ -80,7 +80,7 @@ pub(super) async fn run(client: &Client, options: &RestoreOptions) -> anyhow::Re
         Err(error) => return Err(error),
     };
     let mut request = RestoreObjects {
-        bucket_id: bucket.as_ref().map(|bucket| bucket.id).unwrap_or_default(),
+        bucket_id: bucket.as_ref().map_or_default(|bucket| bucket.id),
         bucket: bucket.is_none().then(|| options.bucket.clone()),
         prefix: options.prefix.clone(),
         key: options.key.clone(),

@@ -134,8 +134,7 @@ impl RestoreOptions {
         };
         // An undo has deleted what was written after the epoch, whatever its time says.
         let at = if self.undo.is_some() { Some("1970-01-01") } else { total.at.as_deref() };
-        let deletions =
-            at.filter(|_| may_have_deleted).map(|at| format!(" --at {at} --exact")).unwrap_or_default();
+        let deletions = at.filter(|_| may_have_deleted).map_or_default(|at| format!(" --at {at} --exact"));
         Some(format!("{command} --undo {id}{deletions} --yes"))
     }
 
@@ -264,8 +263,7 @@ fn sources(total: &RestoredObjects) -> String {
         .into_iter()
         .chain(used)
         .reduce(|a, b| format!("{a}, and {b}"))
-        .map(|all| format!("From {all}.\n"))
-        .unwrap_or_default()
+        .map_or_default(|all| format!("From {all}.\n"))
 }
 
 /// Explains why objects were not restored, and names other times.

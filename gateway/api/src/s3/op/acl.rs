@@ -292,7 +292,7 @@ async fn response(
 }
 
 pub(in crate::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let acl = cx.gateway.control.setting::<Acl>(&bucket).await?.map(|acl| acl.canned).unwrap_or_default();
+    let acl = cx.gateway.control.setting::<Acl>(&bucket).await?.map_or_default(|acl| acl.canned);
     let is_disabled = ownership(&cx, &bucket).await? == Some(ObjectOwnership::BucketOwnerEnforced);
     let owner = Owner::of_bucket(&cx).await?;
     response(&cx, &if is_disabled { AccessList::PRIVATE } else { acl }, &owner, &owner).await

@@ -26,7 +26,7 @@ impl BucketChange {
                 None => "an anonymous caller".to_owned(),
             };
             // A key's local alias can be the global name of another bucket.
-            let names = cx.access.as_ref().map(|access| access.bucket.row.names()).unwrap_or_default();
+            let names = cx.access.as_ref().map_or_default(|access| access.bucket.row.names());
             let name = names.first().filter(|_| !names.contains(&request.bucket)).unwrap_or(&request.bucket);
             let what = request.operation.describe_change(name);
             Box::new(Self { gateway: cx.gateway.clone(), who, what, is_running: false })

@@ -70,7 +70,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
         request.header("x-amz-checksum-algorithm")?.map(checksum::parse_algorithm).transpose()?;
     let redirect = headers::redirect(&request.headers)?;
     // S3 enforces the limits on metadata even when the directive leaves it unused.
-    let replaced = Some(headers::to_store(&request.headers)?).filter(|_| replace);
+    let replaced = replace.then_some(headers::to_store(&request.headers)?);
     let condition = request.condition()?;
     let mode = cx.encryption_mode(&bucket).await?;
     let (source_permit, source, head) = open_source(&cx).await?;

@@ -19,7 +19,7 @@ const MAX_BODY: usize = 64 << 10;
 pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let control = &cx.gateway.control;
     let stored = control.setting::<BucketEncryption>(&bucket).await?;
-    let mut rule = stored.map(BucketEncryption::into_rule).unwrap_or_default();
+    let mut rule = stored.map_or_default(BucketEncryption::into_rule);
     if control.check_algorithm(SseAlgorithm::Aes256).is_ok() {
         rule.default
             .get_or_insert(DefaultEncryption { algorithm: SseAlgorithm::Aes256, key_id: String::new() });

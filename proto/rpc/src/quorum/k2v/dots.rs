@@ -186,7 +186,7 @@ impl State {
 
     /// Records this writer's values in an item.
     fn record(&mut self, now: Duration, batch: Arc<Batch>, key: Key, latest: u64, item: &Item) {
-        let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
+        let values = item.writers().get(&self.writer).map_or_default(|state| &state.values[..]);
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
         let fits =

@@ -64,7 +64,9 @@ impl Dots {
         }
         let too_large = match write(rows).await {
             Err(K2vError::Unavailable(error)) if error.is_no_space() => {
-                keys.iter().for_each(|key| self.refused(key));
+                for key in &keys {
+                    self.refused(key);
+                }
                 return Err(if batch.is_sent_again() { error.with_rows_stored() } else { error }.into());
             }
             result => result?,

@@ -99,7 +99,7 @@ impl Backlog {
 impl Queued {
     pub(crate) fn arrived(self, bytes: usize) {
         let (mut state, now) = (self.backlog.0.lock(), Instant::now());
-        let took = state.since.replace(now).map(|since| now.duration_since(since)).unwrap_or_default();
+        let took = state.since.replace(now).map_or_default(|since| now.duration_since(since));
         state.arrived_at = Some(now);
         state.bytes = state.bytes * DECAY + bytes as f64;
         state.seconds = state.seconds * DECAY + took.as_secs_f64();

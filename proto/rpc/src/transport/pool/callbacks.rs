@@ -48,7 +48,7 @@ pub(super) async fn await_callers(
     loop {
         let began = tokio::time::Instant::now();
         let polled = call(connection, &AwaitCallers {}, POLL_TIMEOUT * 2).await;
-        let Some(pool) = pool.upgrade() else { return std::future::pending().await };
+        let Some(pool) = pool.upgrade() else { std::future::pending().await };
         match polled {
             // Another poll with this node's key has displaced this one. Pause, or a node and its clone would displace each other in a busy loop.
             Ok(callbacks) if callbacks.is_empty() && began.elapsed() < DISPLACED_PAUSE => {

@@ -201,7 +201,7 @@ impl Pool {
 
     /// The addresses given for a peer.
     pub fn addresses(&self, id: NodeId) -> Vec<String> {
-        self.peer(id).map(|peer| peer.addresses.lock().clone()).unwrap_or_default()
+        self.peer(id).map_or_default(|peer| peer.addresses.lock().clone())
     }
 
     /// A peer's statistics. This node itself is always connected.
@@ -239,7 +239,7 @@ impl Pool {
 
     /// A peer's statistics collector, or an empty collector if the peer is unknown.
     pub(crate) fn meter(&self, id: NodeId) -> Arc<PeerMeter> {
-        self.peer(id).map(|peer| peer.meter.clone()).unwrap_or_default()
+        self.peer(id).map_or_default(|peer| peer.meter.clone())
     }
 
     /// How long a block of `bytes` would wait for the blocks that are already on their way to a peer.

@@ -65,7 +65,7 @@ pub(crate) async fn run(env: Env, connection: ConnectionHandle, budget: Arc<Atom
     let mut bursts = Bursts::INITIAL;
     let try_spend = |bytes| {
         let spend = |left: usize| left.checked_sub(bytes);
-        budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+        budget.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     };
     while bursts.bytes <= MAX_BURST_BYTES
         && try_spend(bursts.bytes)
