@@ -91,7 +91,7 @@ fn content(schema: Value) -> Value {
     json!({"application/json": {"schema": schema}})
 }
 
-/// Replaces what is specific to Rust.
+/// Replaces what is specific to Rust, or what generators of clients do not understand.
 fn to_openapi(schema: &mut Schema) {
     if let Some(Value::String(text)) = schema.get_mut("description") {
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -101,5 +101,11 @@ fn to_openapi(schema: &mut Schema) {
         && format.starts_with("uint")
     {
         "int64".clone_into(format);
+    }
+    // A map whose keys are IDs. Generators of clients ignore `patternProperties`.
+    if let Some(Value::Object(patterns)) = schema.remove("patternProperties")
+        && let Some(values) = patterns.into_values().next()
+    {
+        schema.insert("additionalProperties".to_owned(), values);
     }
 }

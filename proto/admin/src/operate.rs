@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 /// One result per node, keyed by node ID. Nodes that failed are listed in `error`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PerNode_for_{T}")]
 pub struct PerNode<T> {
     pub success: BTreeMap<NodeId, T>,
     pub error: BTreeMap<NodeId, String>,
