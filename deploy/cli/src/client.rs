@@ -154,7 +154,8 @@ impl Client {
     /// Creates a client for the admin API at `url`. See [`HttpClient::new`] for `ca_cert`.
     pub fn new(url: &str, token: Option<&Secret>, ca_cert: Option<&Path>) -> Result<Self, ClientError> {
         let http = HttpClient::new(Env::real(), url, ca_cert)?;
-        let authorization = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.expose())));
+        let authorization =
+            token.map(|token| HeaderValue::from_bytes(format!("Bearer {}", token.expose()).as_bytes()));
         let mut authorization = authorization.transpose().map_err(|_| ClientError::Token)?;
         if let Some(value) = &mut authorization {
             value.set_sensitive(true);

@@ -122,7 +122,8 @@ impl S3Object {
         let mut request = self.http.build(self.http.request(method, &self.path, &[]), body.into())?;
         if let Some((name, value)) = condition {
             let headers = request.headers_mut();
-            headers.insert(name, HeaderValue::from_str(value).map_err(hyper::http::Error::from)?);
+            headers
+                .insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(hyper::http::Error::from)?);
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         self.exchange(request, self.limits).await

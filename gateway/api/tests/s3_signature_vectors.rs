@@ -52,7 +52,7 @@ fn check_at(host: &str, method: &str, target: &str, headers: &[(&str, &str)], no
     let (raw_path, query) = target.split_once('?').unwrap_or((target, ""));
     let headers: HeaderMap = headers
         .iter()
-        .map(|(n, v)| (n.parse::<HeaderName>().unwrap(), HeaderValue::from_str(v).unwrap()))
+        .map(|(n, v)| (n.parse::<HeaderName>().unwrap(), HeaderValue::from_bytes(v.as_bytes()).unwrap()))
         .collect();
     let path = percent::decode(raw_path, false).unwrap();
     let query = Query::parse(query).unwrap();

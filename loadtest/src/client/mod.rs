@@ -246,7 +246,7 @@ impl S3 {
         let mut request =
             Request::builder().method(method.clone()).uri(uri).header("authorization", authorization);
         for (name, value) in headers {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         if payload.is_empty() && (method == http::Method::PUT || method == http::Method::POST) {
             // hyper omits this header for an empty body, but S3 requires it.

@@ -50,7 +50,7 @@ fn text_type(stored: &HeaderValue) -> Option<HeaderValue> {
     let stored = stored.to_str().ok()?.to_ascii_lowercase();
     let charset = stored.split(';').find_map(|part| part.trim().strip_prefix("charset="))?.trim_matches('"');
     let is_valid_charset = charset.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    HeaderValue::from_str(&format!("{TEXT}; charset={charset}")).ok().filter(|_| is_valid_charset)
+    HeaderValue::from_bytes(format!("{TEXT}; charset={charset}").as_bytes()).ok().filter(|_| is_valid_charset)
 }
 
 /// Makes a response an inline preview in a sandbox, or a download.

@@ -80,7 +80,7 @@ static PAGES: LazyLock<Pages> = LazyLock::new(|| {
         MANUAL.iter().map(|&(name, text)| (format!("/{directory}/docs/{name}"), File::new(name, text)));
     Pages {
         index: File::new("index.html", index),
-        policy: HeaderValue::from_str(&policy)
+        policy: HeaderValue::from_bytes(policy.as_bytes())
             .unwrap_or_else(|_| HeaderValue::from_static("default-src 'none'")),
         files: assets.chain(manual).collect(),
     }

@@ -51,7 +51,10 @@ pub(super) fn attachment(name: &str, content_type: &'static str, body: ResponseB
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let disposition =
         format!("attachment; filename*=UTF-8''{}", hayloft_gateway_http::percent::encode(name, true));
-    headers
-        .extend(HeaderValue::from_str(&disposition).ok().map(|value| (header::CONTENT_DISPOSITION, value)));
+    headers.extend(
+        HeaderValue::from_bytes(disposition.as_bytes())
+            .ok()
+            .map(|value| (header::CONTENT_DISPOSITION, value)),
+    );
     response
 }

@@ -126,7 +126,7 @@ impl Sessions {
         let (signed, secure) = (self.sign(&claims, credential), if tls { "; Secure" } else { "" });
         let cookie = format!("{NAME}={signed}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
         // Cannot fail: all of its characters are valid in a header.
-        HeaderValue::from_str(&cookie).unwrap_or_else(|_| expired_cookie())
+        HeaderValue::from_bytes(cookie.as_bytes()).unwrap_or_else(|_| expired_cookie())
     }
 
     pub(super) fn is_valid(

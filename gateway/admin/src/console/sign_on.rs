@@ -124,7 +124,7 @@ impl SignOn {
         let cookie = format!("{COOKIE}={text}; Max-Age=600; HttpOnly; SameSite=Lax{secure}");
         Response::builder()
             .status(StatusCode::FOUND)
-            .header(header::LOCATION, location)
+            .header(header::LOCATION, location.as_bytes())
             .header(header::SET_COOKIE, cookie)
             .body(ResponseBody::Empty)
             .map_err(failed)

@@ -288,7 +288,9 @@ mod tests {
     ) -> Result<Requested, Code> {
         let headers: HeaderMap = headers
             .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap()))
+            .map(|(name, value)| {
+                (HeaderName::from_static(name), HeaderValue::from_bytes(value.as_bytes()).unwrap())
+            })
             .collect();
         let operation = operations::all().find(|known| known.name == operation).unwrap();
         Requested::of(operation, &headers, is_confidential).map_err(|error| error.code)

@@ -76,7 +76,7 @@ impl<H: Handler> WithSts<H> {
             text.extend_from_slice(&piece);
         }
         // For services other than S3, clients sign the body's hash without sending it.
-        let hash = HeaderValue::from_str(&auth::sigv4::sha256_hex(&text)).ok();
+        let hash = HeaderValue::from_bytes(auth::sigv4::sha256_hex(&text).as_bytes()).ok();
         parts.headers.remove("x-amz-content-sha256");
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
         let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(PipelineError::from)?;

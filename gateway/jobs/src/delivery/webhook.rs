@@ -135,7 +135,7 @@ impl WebhookClient {
         );
         if let Some(token) = &webhook.token {
             let scheme = if token.contains(' ') { "" } else { "Bearer " };
-            let mut value = HeaderValue::from_str(&format!("{scheme}{token}"))
+            let mut value = HeaderValue::from_bytes(format!("{scheme}{token}").as_bytes())
                 .map_err(|_| invalid("the token contains a control character"))?;
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);

@@ -28,7 +28,9 @@ pub(super) fn as_uploaded(response: &HeaderMap) -> HeaderMap {
             .and_then(|text| undo_latin1(&text).or(Some(text).filter(|text| was_utf8 && !text.is_ascii())));
         headers.append(
             name,
-            original.and_then(|text| HeaderValue::try_from(text).ok()).unwrap_or_else(|| value.clone()),
+            original
+                .and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok())
+                .unwrap_or_else(|| value.clone()),
         );
     }
     headers

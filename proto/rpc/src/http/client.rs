@@ -231,7 +231,7 @@ impl Client {
         mut request: Request<Body>,
     ) -> Result<Response<ResponseStream>, ClientError> {
         if !request.headers().contains_key(header::HOST)
-            && let Ok(host) = HeaderValue::from_str(&remote.host)
+            && let Ok(host) = HeaderValue::from_bytes(remote.host.as_bytes())
         {
             request.headers_mut().insert(header::HOST, host);
         }

@@ -81,7 +81,7 @@ impl Credentials {
             credential.scope(),
             names.join(";")
         );
-        request.headers_mut().insert(header::AUTHORIZATION, authorization.parse()?);
+        request.headers_mut().insert(header::AUTHORIZATION, authorization.into_bytes().try_into()?);
         Ok(())
     }
 }
