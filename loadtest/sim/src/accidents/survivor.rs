@@ -69,12 +69,14 @@ pub(super) fn draw(world: &World) -> Option<Plan> {
     world.running_gateway(0)?.membership.cluster().pool().trust().roster()?;
     // The gateways must still reach the survivor, and it must answer honestly.
     let needed = nodes.iter().copied().find(|host| knobs.is_indispensable(*host));
+    let has_bridge = world.host_status(knobs.members.anchor) != HostStatus::Removed;
     let is_honest =
         |host: &HostId| knobs.encryption.dishonesty == Dishonesty::Off || knobs.encryption.forger != *host;
     let candidates: Vec<HostId> = nodes
         .iter()
         .copied()
         .filter(|host| needed.is_none_or(|needed| needed == *host))
+        .filter(|host| has_bridge || !knobs.is_behind_nat(*host))
         .filter(is_honest)
         .collect();
     let survivor = any(random, &candidates).filter(|_| nodes.len() > 1 && random.random_bool(PROBABILITY))?;
