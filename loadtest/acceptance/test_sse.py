@@ -11,6 +11,7 @@ import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 from botocore.exceptions import ClientError
@@ -195,8 +196,12 @@ def test_forms_and_presigned_urls_take_every_mode(cluster: Cluster, s3: Any, buc
         url = owner.client().generate_presigned_url("put_object", target | mode)
         assert http("PUT", url, b"signed headers", fields)[0] == 200
         assert read(s3, bucket, "k", mode) == b"signed headers"
-        # Version 2 moves the headers into the query.
-        assert http("PUT", owner.client("s3").generate_presigned_url("put_object", target | mode), b"query")[0] == 200
+        # Version 2 moves the headers into the query. Only older versions of botocore do that with a customer's key.
+        url = owner.client("s3").generate_presigned_url("put_object", target | mode)
+        if mode is KEY:
+            assert http("PUT", url, b"headers", fields)[0] == 200
+            url += f"&{urlencode(fields)}"
+        assert http("PUT", url, b"query")[0] == 200
         assert read(s3, bucket, "k", mode) == b"query"
     url = owner.client().generate_presigned_url("get_object", target | {"SSECustomerAlgorithm": "AES256"})
     assert http("GET", url, None, KEY_HEADERS)[::2] == (200, b"query")
