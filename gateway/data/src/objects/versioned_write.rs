@@ -115,7 +115,7 @@ impl Objects {
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await {
             // Nodes refuse to delete a locked duplicate. The write has still succeeded, and a retry would only add another.
             Err(error) if is_locked || matches!(error, DomainError::Locked { .. }) => Ok(()),
-            outcome => outcome.map(drop),
+            outcome => outcome.map(drop).map_err(DomainError::after_effect),
         }
     }
 
