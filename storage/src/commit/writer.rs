@@ -159,7 +159,7 @@ impl Writer {
             };
             if needs_fetch {
                 let partition = self.tables.partition(block.as_bytes());
-                queue::add(overlay, partition, Work::CheckBlock { block }, self.now_ms);
+                queue::add_keeping_age(overlay, partition, Work::CheckBlock { block }, self.now_ms)?;
             }
         }
         Ok(missing)

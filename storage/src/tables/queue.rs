@@ -8,7 +8,7 @@
 //! delay work.
 
 use super::{Overlay, TablesError, try_scan};
-use crate::meta::{Batch, Direction, KeyRange, Space, Step, View};
+use crate::meta::{Batch, Direction, KeyRange, MetaError, Space, Step, View};
 use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
 use hayloft_common::hash::Hash;
@@ -138,6 +138,22 @@ pub(crate) fn add(overlay: &mut Overlay<'_>, partition: u16, work: Work, now_ms:
     overlay.put(Space::Queue, work.key(partition), codec::encode(&Entry { queued_ms: now_ms, work }));
 }
 
+/// As [`add`], but work that is queued already does not become younger, which would hide for how long a block has been missing.
+pub(crate) fn add_keeping_age(
+    overlay: &mut Overlay<'_>,
+    partition: u16,
+    work: Work,
+    now_ms: u64,
+) -> Result<(), MetaError> {
+    let queued = overlay.get(Space::Queue, &work.key(partition))?;
+    let queued = queued.and_then(|value| codec::decode::<Entry>(&value).ok());
+    // The entry must still change, or a worker that has just finished the earlier one would remove it.
+    let queued_ms =
+        queued.and_then(|entry| entry.queued_ms.checked_sub(1)).map_or(now_ms, |ms| ms.min(now_ms));
+    add(overlay, partition, work, queued_ms);
+    Ok(())
+}
+
 /// Builds a batch that queues work not caused by a row change, for `commit::Job::entries`.
 pub fn entries(work: impl IntoIterator<Item = (u16, Work)>, now_ms: u64) -> Batch {
     let mut batch = Batch::new();
@@ -171,10 +187,25 @@ pub fn done(keys: impl IntoIterator<Item = Bytes>) -> Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::meta::memory::MemoryDisk;
 
     #[test]
     fn entry_encoding_is_stable() {
         crate::golden::check::<Entry>();
+    }
+
+    #[test]
+    fn a_missing_block_that_is_queued_again_changes_but_keeps_its_age() {
+        let (engine, work) =
+            (MemoryDisk::new().open().unwrap(), Work::CheckBlock { block: Hash::of(b"block") });
+        let mut overlay = Overlay::new(&engine);
+        let times = [1000, 5000].map(|now_ms| {
+            add_keeping_age(&mut overlay, 3, work.clone(), now_ms).unwrap();
+            codec::decode::<Entry>(&overlay.get(Space::Queue, &work.key(3)).unwrap().unwrap())
+                .unwrap()
+                .queued_ms
+        });
+        assert_eq!(times, [1000, 999]);
     }
 
     #[test]
