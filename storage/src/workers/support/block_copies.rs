@@ -353,7 +353,10 @@ pub(crate) async fn verify(
     match node.blocks.store.get(&block, location).await {
         Err(error) if error.is_lost_copy() => discard_copy(background, block, location, &error).await,
         Err(BlockError::Io { .. }) => {
-            queue_for_resync(background, vec![block]).await?;
+            // A copy that only recovery points keep cannot be fetched again. It stays, because it may read later.
+            if node.blocks.locate(block).await?.as_ref() == Some(location) {
+                queue_for_resync(background, vec![block]).await?;
+            }
             Ok(true)
         }
         Err(error @ BlockError::Busy { .. }) => Err(error.into()),
