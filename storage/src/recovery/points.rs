@@ -3,7 +3,7 @@
 
 use super::catalog::State;
 use super::view::{OnDamage, OpenRuns, StateView};
-use crate::blocks::RetainedCopy;
+use crate::blocks::{Location, RetainedCopy};
 use crate::disk::Disk;
 use crate::node::indexed_location;
 use crate::tables::Tables;
@@ -47,22 +47,31 @@ impl Points {
     /// An hourly point is named only if the last other point before it does not need the copy, so that the other points' sizes mean what they
     /// would without hourly ones.
     pub fn newest_requiring(&mut self, copy: &RetainedCopy) -> Option<u64> {
+        self.newest_requiring_beside(copy, None)
+    }
+
+    /// As [`Points::newest_requiring`], where `live` has replaced the copy in the index. A point that lists `live` needs nothing else.
+    pub(crate) fn newest_requiring_beside(
+        &mut self,
+        copy: &RetainedCopy,
+        live: Option<Location>,
+    ) -> Option<u64> {
         if copy.point.is_some_and(|known| self.copies.iter().any(|point| point.sequence == known)) {
             return copy.point;
         }
-        let newest = (0..self.copies.len()).find(|index| self.requires(*index, copy))?;
+        let newest = (0..self.copies.len()).find(|index| self.requires(*index, copy, live))?;
         let lasting = (newest..self.copies.len()).find(|index| !self.copies[*index].is_hourly);
-        let named = lasting.filter(|index| *index == newest || self.requires(*index, copy));
+        let named = lasting.filter(|index| *index == newest || self.requires(*index, copy, live));
         Some(self.copies[named.unwrap_or(newest)].sequence)
     }
 
     /// The sequence numbers of all points that need `copy`.
     pub(super) fn requiring(&mut self, copy: &RetainedCopy) -> impl Iterator<Item = u64> {
         (0..self.copies.len())
-            .filter_map(move |index| self.requires(index, copy).then_some(self.copies[index].sequence))
+            .filter_map(move |index| self.requires(index, copy, None).then_some(self.copies[index].sequence))
     }
 
-    fn requires(&mut self, index: usize, copy: &RetainedCopy) -> bool {
+    fn requires(&mut self, index: usize, copy: &RetainedCopy, live: Option<Location>) -> bool {
         let PointCopies { sequence, is_hourly, copies } = &self.copies[index];
         let is_lasting_after =
             |known| self.copies[index..].iter().any(|point| !point.is_hourly && point.sequence > known);
@@ -78,7 +87,8 @@ impl Points {
             .entry(index)
             .or_insert_with(|| StateView::open_with(&mut self.runs, copies, OnDamage::Fail));
         let needs_share = indexed_location(view, &copy.block).map_or(true, |indexed| {
-            indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share()))
+            indexed
+                .is_some_and(|indexed| Some(indexed) != live && copy.location.share().covers(indexed.share()))
         });
         // These points often follow a deletion. They must not retain the blocks that still await collection.
         let is_unused = |(_, state): &(_, State)| {

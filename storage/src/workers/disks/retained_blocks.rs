@@ -6,7 +6,7 @@
 
 use crate::blocks::RetainedCopy;
 use crate::meta::{KeyRange, Space};
-use crate::node::Node;
+use crate::node::{Node, indexed_location};
 use crate::tables::TablesError;
 use crate::workers::state::resync_progress::is_indexed;
 use crate::workers::support::block_copies;
@@ -114,7 +114,8 @@ async fn decide(
     let Some(mut points) = background.recovery.points().await else { return Ok(false) };
     let decide_all = read_blocking(node, move |node| {
         let decide_one = |copy: RetainedCopy| {
-            let point = points.newest_requiring(&copy);
+            let live = indexed_location(&*node.rows.engine, &copy.block).ok().flatten();
+            let point = points.newest_requiring_beside(&copy, live.filter(|live| *live != copy.location));
             let point = point.filter(|_| !node.control.planted.has(PlantedBug::PointBlocksFreed));
             Ok((copy, point, is_deleted(node, &copy)?))
         };
