@@ -79,7 +79,7 @@ planted! {
     read_of_refused_write: ReadUndecided, run(57, None), "which was refused";
     unheld_locks: NodeIgnoresLocks, run(4, BRIEF), "deleted under a legal hold";
     tries_stay: LeakAttempts, run(10, BRIEF), "nobody was told of";
-    torn_reads: TrustDetails, run(94, None), "allowed were";
+    torn_reads: TrustDetails, run(54, None), "allowed were";
     written_twice: WrittenTwice, run(5, BRIEF), "twice";
     invitation_twice: InvitationTwice, run(1, BRIEF), "cannot join with a valid token";
     roster_goes_back: RosterNotDurable, run(0, BRIEF), "has not saved its roster";

@@ -6,7 +6,7 @@ use crate::world::{SHARED_RESERVE, SHARED_SEGMENT, World};
 use hayloft_storage::disk::{Disk as _, MemoryDisk};
 use hayloft_storage::hosting::apply_limit;
 use hayloft_storage::meta::View;
-use hayloft_storage::recovery;
+use hayloft_storage::{recovery, reserve};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -135,6 +135,10 @@ impl Nodes {
     /// Lets the engine write again once its database fits, and then restarts a node whose engine has failed, as the daemon does.
     fn reopen_engine(&self, host: HostId) {
         let size = self.databases.lock().get(&host).copied().unwrap_or(0);
+        if self.world.is_up(host) && self.world.node(host).is_none() && self.world.metadata(host).is_full() {
+            // The daemon releases the reserve file before it tries again to start. There may be none.
+            drop(self.world.disk(host, 0).remove(reserve::FILE));
+        }
         if self.world.disk(host, 0).set_other_bytes(size) {
             self.world.metadata(host).set_full(false);
             if self
