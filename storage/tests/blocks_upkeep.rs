@@ -143,7 +143,7 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
     tokio::time::sleep(Duration::from_mins(1)).await;
     scrub::cancel(single.background()).await.unwrap();
     single.machine.settings.scrub_interval = Duration::from_hours(6);
-    single.slow_down_reads(Duration::from_millis(10));
+    let _ = single.slow_down_reads(Duration::from_millis(10));
     single.crash(0).await;
     let variable = async |name: &str| scrub::variables(single.background()).await.unwrap()[name].clone();
     while variable("scrub-began").await == "never" {

@@ -5,6 +5,7 @@ use crate::blocks_support::on_node::put_on;
 use crate::blocks_support::single::SingleNode;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::disk_changes;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -36,7 +37,7 @@ async fn observe(interval: Duration, read_time: Duration, window: Option<&str>) 
     let bytes = single.node().blocks.store.file_bytes();
     (single.machine.settings.scrub_interval, single.machine.settings.maintenance_window) =
         (interval, window.map(|window| window.parse().unwrap()));
-    single.slow_down_reads(read_time / bytes as u32);
+    let is_reading = single.slow_down_reads(read_time / bytes as u32);
     single.crash(0).await;
     // The first scrub began with the node. The next one is due in the middle of the observation.
     sleep(interval / 2).await;
@@ -46,7 +47,7 @@ async fn observe(interval: Duration, read_time: Duration, window: Option<&str>) 
         (Observed { wakes: Vec::new(), awake: Duration::ZERO }, io(), SPIN_DOWN);
     for sample in 0..(interval.as_secs() / SAMPLE.as_secs()) as u32 {
         sleep(SAMPLE).await;
-        if std::mem::replace(&mut last, io()) == last {
+        if std::mem::replace(&mut last, io()) == last && !is_reading() {
             idle += SAMPLE;
         } else if std::mem::take(&mut idle) >= SPIN_DOWN {
             observed.wakes.push(SAMPLE * sample);
@@ -70,13 +71,21 @@ async fn a_scrub_is_one_stretch() {
     );
 }
 
+async fn check_month(window: Option<&str>, expected_wakes: RangeInclusive<usize>) {
+    let Observed { wakes, awake } = observe(30 * DAY, READ_TIME, window).await;
+    eprintln!("window {window:?}: {} wakes, awake for {} h", wakes.len(), awake.as_secs() / 3600);
+    assert!(expected_wakes.contains(&wakes.len()) && awake < 3 * DAY, "{wakes:?}, awake for {awake:?}");
+    assert!(wakes.windows(2).all(|pair| pair[0] + DAY <= pair[1] + 2 * SAMPLE), "{wakes:?}");
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "takes minutes"]
-async fn an_idle_disk_of_8_tb_wakes_at_most_once_a_day_and_sleeps_nine_tenths_of_its_month() {
-    for (window, expected) in [(None, 1..=1), (Some("01:00-06:00"), 3..=5)] {
-        let Observed { wakes, awake } = observe(30 * DAY, READ_TIME, window).await;
-        eprintln!("window {window:?}: {} wakes, awake for {} h", wakes.len(), awake.as_secs() / 3600);
-        assert!(expected.contains(&wakes.len()) && awake < 3 * DAY, "{wakes:?}, awake for {awake:?}");
-        assert!(wakes.windows(2).all(|pair| pair[0] + DAY <= pair[1] + 2 * SAMPLE), "{wakes:?}");
-    }
+async fn an_idle_disk_of_8_tb_wakes_once_and_sleeps_nine_tenths_of_its_month() {
+    check_month(None, 1..=1).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes"]
+async fn with_a_maintenance_window_it_wakes_at_most_once_a_day() {
+    check_month(Some("01:00-06:00"), 3..=5).await;
 }

@@ -124,9 +124,11 @@ impl SingleNode {
         (0..60).collect()
     }
 
-    /// From the next start on, each byte that is read from a disk takes `per_byte` of virtual time.
-    pub(crate) fn slow_down_reads(&mut self, per_byte: Duration) {
-        self.env.tasks = Arc::new(SlowReads { disks: self.disks.clone(), per_byte, owed: Arc::default() });
+    /// From the next start on, each byte that is read from a disk takes `per_byte` of virtual time. The result tells whether a read is in progress.
+    pub(crate) fn slow_down_reads(&mut self, per_byte: Duration) -> impl Fn() -> bool + use<> {
+        let owed = Arc::<Mutex<_>>::default();
+        self.env.tasks = Arc::new(SlowReads { disks: self.disks.clone(), per_byte, owed: owed.clone() });
+        move || owed.lock().unwrap().is_some_and(|until| until > tokio::time::Instant::now())
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
