@@ -11,7 +11,7 @@ use crate::roster::signed::Decision;
 use crate::roster::{MemberRole, Roster};
 use hayloft_common::boxed;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, LayoutRegister, is_forced_since};
+use hayloft_common::layout::{Acceptors, ActiveLayout, LayoutRegister, acceptors, is_forced_since};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,10 +51,10 @@ impl Agreement {
     #[boxed]
     pub async fn endorse_reported(&self) {
         let (cluster, trust) = (self.cluster(), self.cluster().pool().trust());
-        // A pool's gateway may have its whole roster from one node, which could hide the other voters.
-        let Some(roster) = trust.gateway_key().and(trust.roster()).filter(|_| !trust.is_pool()) else {
+        let Some(roster) = trust.gateway_key().and(trust.roster()) else { return };
+        if trust.is_pool() && self.is_signed() {
             return;
-        };
+        }
         cluster.leave_abandoned_layout();
         let before = cluster.layout();
         let verified = self.verified_layout();
@@ -64,6 +64,14 @@ impl Agreement {
         };
         let replies = futures::future::join_all(voters.iter().copied().map(read)).await;
         let mut registers: Registers = replies.into_iter().flatten().collect();
+        let is_signed = |layout: &ActiveLayout| trust.is_signed_layout(layout, Decision::Committed);
+        if !is_signed(&before) && is_decided(&before, &registers, is_signed) && cluster.layout() == before {
+            return self.sign_and_announce((*before).clone()).await;
+        }
+        // A pool's gateway may have its whole roster from one node, which could hide the other voters.
+        if trust.is_pool() {
+            return;
+        }
         // Exclude recovered nodes that have no layout yet. Counting them would keep a single surviving node from being a majority.
         let is_new = |register: &LayoutRegister| {
             verified.is_none() && register.committed().is_empty() && register.accepted().is_none()
@@ -133,6 +141,27 @@ fn voters(roster: &Roster, layout: Option<&ActiveLayout>) -> Vec<NodeId> {
     let members =
         roster.members().filter(|member| member.role == MemberRole::Storage).map(|member| member.id);
     members.filter(|node| nodes.as_ref().is_none_or(|nodes| nodes.contains(node))).collect()
+}
+
+/// Whether the nodes of a signed layout have decided on `layout` as the next one. A gateway that commits a change just before it learns that
+/// signatures are required is the only member that knows the result, because the nodes refuse to learn it.
+fn is_decided(
+    layout: &ActiveLayout,
+    registers: &Registers,
+    is_signed: impl Fn(&ActiveLayout) -> bool,
+) -> bool {
+    let holds = |node: &&NodeId| {
+        registers.get(node).is_some_and(|register| {
+            register.committed() == layout
+                || register.accepted().is_some_and(|(_, accepted)| accepted == layout)
+        })
+    };
+    registers.values().map(LayoutRegister::committed).any(|previous| {
+        let Acceptors { nodes, quorum } = acceptors(previous, layout);
+        layout.check_follows(previous).is_ok()
+            && is_signed(previous)
+            && nodes.iter().filter(holds).count() >= quorum
+    })
 }
 
 /// Chooses the first layout to sign while most nodes have an unsigned one: the newest held by this gateway or by two nodes. A majority
