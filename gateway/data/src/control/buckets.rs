@@ -108,6 +108,11 @@ impl Control {
         row.as_deref().cloned().ok_or_else(|| no_such_bucket(id))
     }
 
+    /// Whether a bucket is live, by a quorum read. Unlike [`Control::bucket_row`], it does not fail if the bucket's settings are damaged.
+    pub(crate) async fn has_bucket(&self, id: BucketId) -> DomainResult<bool> {
+        Ok(self.buckets.read(&id.0).await?.is_some())
+    }
+
     /// A live bucket's row, from the cache if possible.
     #[boxed]
     pub async fn cached_bucket_row(&self, id: BucketId) -> DomainResult<Arc<BucketRow>> {

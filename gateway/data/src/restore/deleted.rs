@@ -161,7 +161,7 @@ impl Past {
         loop {
             let page = self.points.find_deleted::<BucketRow>(&query).await?;
             for Deletion { row, deleted_ms, points, is_confirmed, .. } in page.rows {
-                if is_confirmed || self.existing(row.id).await?.is_none() {
+                if is_confirmed || !self.control.has_bucket(row.id).await? {
                     buckets.extend(points.first().map(|point| FormerBucket {
                         row,
                         deleted_ms,
