@@ -442,10 +442,7 @@ impl Objects {
     ) -> DomainResult<()> {
         let mut plan = CommitVersion { objects: self, prepared, attempts, new_id, extra_rows };
         match write.run(&mut plan).await? {
-            Outcome::Committed(_) => self
-                .finish_commit(plan.prepared, &write, &plan.attempts)
-                .await
-                .map_err(DomainError::after_effect),
+            Outcome::Committed(_) => self.finish_commit(plan.prepared, &write, &plan.attempts).await,
             Outcome::Aborted(error) => Err(error),
         }
     }

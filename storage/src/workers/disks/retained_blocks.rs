@@ -4,11 +4,9 @@
 //! A pass runs after copies were released or the recovery points have changed. Each copy's entry records a point that needs it, so the data disks are
 //! read only for new entries and for those whose point is gone.
 
-use crate::blocks::RetainedCopy;
+use crate::blocks::{Location, RetainedCopy};
 use crate::meta::{KeyRange, Space};
 use crate::node::{Node, indexed_location};
-use crate::tables::TablesError;
-use crate::workers::state::resync_progress::is_indexed;
 use crate::workers::support::block_copies;
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -93,12 +91,10 @@ impl Worker<Background> for RetainedBlocks {
 }
 
 /// False for a copy that a layout change has moved away, or that a smaller share has replaced.
-fn is_deleted(node: &Node, copy: &RetainedCopy) -> Result<bool, TablesError> {
+fn is_deleted(node: &Node, copy: &RetainedCopy, live: Option<Location>) -> bool {
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of(&placement_hash_of_block(&copy.block));
-    Ok(layout.holds(node.id, partition)
-        && !layout.current.is_witness(node.id)
-        && !is_indexed(&*node.rows.engine, &copy.block)?)
+    layout.holds(node.id, partition) && !layout.current.is_witness(node.id) && live.is_none()
 }
 
 /// Keeps or frees each copy. Returns false if the points are not known yet.
@@ -114,10 +110,10 @@ async fn decide(
     let Some(mut points) = background.recovery.points().await else { return Ok(false) };
     let decide_all = read_blocking(node, move |node| {
         let decide_one = |copy: RetainedCopy| {
-            let live = indexed_location(&*node.rows.engine, &copy.block).ok().flatten();
+            let live = indexed_location(&*node.rows.engine, &copy.block)?;
             let point = points.newest_requiring_beside(&copy, live.filter(|live| *live != copy.location));
             let point = point.filter(|_| !node.control.planted.has(PlantedBug::PointBlocksFreed));
-            Ok((copy, point, is_deleted(node, &copy)?))
+            Ok((copy, point, is_deleted(node, &copy, live)))
         };
         copies.into_iter().map(decide_one).collect::<Result<Vec<_>, _>>()
     });
