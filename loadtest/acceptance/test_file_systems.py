@@ -70,7 +70,10 @@ class Store:
         wait_for(lambda: text in " ".join(self.server.run("status").split()), 90)
 
     def check_recovery(self) -> None:
-        wait_for(lambda: self.put(5 * MB), 120)
+        try:
+            wait_for(lambda: self.put(5 * MB), 120)
+        except AssertionError:
+            pytest.fail(f"uploads are still refused:\n{self.server.run('status')}")
         for key, body in self.objects.items():
             assert self.s3.get_object(Bucket="photos", Key=key)["Body"].read() == body
         assert self.server.daemons() == self.daemons, self.server.log.read_text()
@@ -169,6 +172,22 @@ def test_deleting_helps_after_other_files_have_taken_the_quota(lab: Lab, is_runn
     else:
         store.start()
     store.delete_every(2)
+    store.check_recovery()
+
+
+def test_holes_that_could_not_be_punched_are_punched_later(lab: Lab) -> None:
+    share = lab.subvolume(lab.disk("btrfs", 2000) / "share", quota="80M")
+    store = lab.store(share)
+    assert all(store.put(2 * MB) for _ in range(25))
+    take_quota(share / "other")
+    store.fill(15_000)
+    wait_for(lambda: "restarting to accept deletions" in store.server.log.read_text())
+    # A quota refuses a hole only now and then. This refuses all of them.
+    segments = list(share.rglob("*.seg"))
+    run("chattr", "+i", *segments)
+    store.delete_every(2)
+    wait_for(lambda: json.loads(store.server.run("--json", "disk", "list"))["disks"][0]["detail"]["usedBytes"] < 25 * MB)
+    run("chattr", "-i", *segments)
     store.check_recovery()
 
 

@@ -13,6 +13,7 @@
 //! Segments are chosen by the dead bytes that still take space. If removing one does not free its space, as beside a snapshot, its disk
 //! *stalls*: nothing more is copied there until space comes back.
 
+use super::hole_sweep::HoleSweep;
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, copy_at};
 use crate::rounds::Round;
@@ -42,7 +43,7 @@ const LOW_SPACE_PERCENT: u64 = 10;
 /// The percentage for a disk that has more dead bytes than free ones.
 const FULL_PERCENT: u64 = 3;
 /// The open segment is compacted only if it has this many dead bytes, or is entirely dead.
-const MIN_DEAD_BYTES: u64 = 1 << 20;
+pub(super) const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
 /// The timeout for a disk to report its open segment.
@@ -73,6 +74,7 @@ pub struct Compaction {
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
     /// The segment in progress. Each step copies one batch; a restart starts it over.
     in_progress: Mutex<Option<SegmentProgress>>,
+    holes: HoleSweep,
 }
 
 /// Requests a full pass over every segment with dead bytes, however few.
@@ -139,6 +141,9 @@ impl Worker<Background> for Compaction {
         }
         let is_requested = round.began_ms.is_some();
         let Some(progress) = self.choose(background, is_requested).await else {
+            if self.holes.step(node).await? {
+                return Ok(Next::Again);
+            }
             let newest_stall = self.stalls.lock().values().map(|stall| stall.since).max();
             if newest_stall.is_some_and(|since| node.env.now() < since + SETTLING_TIME) {
                 return Ok(Next::After(SETTLING_TIME));
@@ -370,7 +375,7 @@ async fn remove_segment(
 }
 
 /// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
-async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
+pub(super) async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
     node.blocks.store.close_segment(disk, segment).await?;
     wait_for_puts(node).await
 }

@@ -15,6 +15,7 @@ const MAX_BLOCKS: usize = 1024;
 pub(crate) struct ScanBatch {
     /// The live records: those in the block index, and those retained for recovery points.
     pub(crate) live: Vec<(Hash, Location)>,
+    pub(crate) dead: Vec<(Hash, Location)>,
     /// All records, dead ones too.
     pub(crate) records: u64,
     pub(crate) bytes: u64,
@@ -40,6 +41,8 @@ impl ScanBatch {
             batch.records += 1;
             if copy_at(&*node.rows.engine.snapshot(), &hash, &location)? == Some(location) {
                 batch.live.push((hash, location));
+            } else {
+                batch.dead.push((hash, location));
             }
             let size = record_size(location.len as usize);
             batch.bytes += size;
