@@ -17,7 +17,9 @@ use super::hole_sweep::HoleSweep;
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, copy_at};
 use crate::rounds::Round;
-use crate::workers::support::block_copies::{Moved, entries_in_segment, relocate, wait_for_puts};
+use crate::workers::support::block_copies::{
+    Moved, close_segment, entries_in_segment, relocate, wait_for_puts,
+};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -43,7 +45,7 @@ const LOW_SPACE_PERCENT: u64 = 10;
 /// The percentage for a disk that has more dead bytes than free ones.
 const FULL_PERCENT: u64 = 3;
 /// The open segment is compacted only if it has this many dead bytes, or is entirely dead.
-pub(super) const MIN_DEAD_BYTES: u64 = 1 << 20;
+const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
 /// The timeout for a disk to report its open segment.
@@ -372,12 +374,6 @@ async fn remove_segment(
     } else {
         Batch::Freed
     })
-}
-
-/// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
-pub(super) async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
-    node.blocks.store.close_segment(disk, segment).await?;
-    wait_for_puts(node).await
 }
 
 /// Rewrites blocks to the open segment of their disk, and returns the bytes copied.

@@ -3,11 +3,10 @@
 //! At a btrfs quota, even a hole needs space, and a crash may come between a block's release and its hole. Compaction reclaims those bytes,
 //! but only while a segment's live blocks fit in the free space. On a full disk, nothing else would ever free them.
 
-use super::compaction::{MIN_DEAD_BYTES, close_segment};
 use crate::blocks::DiskId;
 use crate::node::Node;
 use crate::workers::WorkerError;
-use crate::workers::support::block_copies::free;
+use crate::workers::support::block_copies::{close_segment, free};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use parking_lot::Mutex;
@@ -17,6 +16,8 @@ use std::time::Duration;
 
 /// The pause before a segment is swept again. It grows fourfold each time, because the file system may be unable to punch holes at all.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// Fewer reclaimable bytes are not worth reading a segment.
+const MIN_DEAD_BYTES: u64 = 1 << 20;
 const BATCH_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, Copy)]

@@ -413,6 +413,12 @@ pub(crate) async fn entries_in_segment(
     Ok(found)
 }
 
+/// Closes the segment and waits for puts in flight. Afterwards no new index entry points into it.
+pub(crate) async fn close_segment(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
+    node.blocks.store.close_segment(disk, segment).await?;
+    wait_for_puts(node).await
+}
+
 fn is_in_segment(location: &Location, disk: DiskId, segment: u32) -> bool {
     location.disk == disk
         && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
