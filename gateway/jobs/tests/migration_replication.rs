@@ -543,3 +543,29 @@ async fn an_upload_of_the_first_copy_that_lands_after_a_later_change_is_supersed
     sleep(SETTLE).await;
     assert_eq!(world.other.objects(), [("written".to_owned(), b"new".to_vec())].into());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_failed_key_replaces_an_outdated_copy_whatever_its_date() {
+    for (is_versioned, changes_gateway) in [(false, false), (true, false), (true, true)] {
+        let world = World::new(17, is_versioned).await;
+        let delivery = world.replicate(false).await;
+        world.write("k", b"old").await;
+        sleep(SETTLE).await;
+        world.other.state.lock().denied_prefix = Some("k");
+        world.write("k", b"new").await;
+        sleep(SETTLE).await;
+        assert_eq!(world.replication_status().await.failed_objects, 1);
+        if changes_gateway {
+            delivery.stop().await;
+            world.deliver(0);
+        }
+        {
+            let state = &mut *world.other.state.lock();
+            state.keys.get_mut("k").unwrap()[0].modified_ms = world.env.wall_millis();
+            state.denied_prefix = None;
+        }
+        sleep(Duration::from_mins(5)).await;
+        let expected = [("k".to_owned(), b"new".to_vec())].into();
+        assert_eq!(world.other.objects(), expected, "{is_versioned} {changes_gateway}");
+    }
+}

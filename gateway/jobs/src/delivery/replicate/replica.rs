@@ -93,11 +93,19 @@ impl Replica {
         {
             return Ok(true);
         }
-        // The copy may be an earlier local write that a full comparison uploaded. Such an upload has no event, so look it up in the
-        // journal.
-        Ok(evidence.results_in(local.etag)
-            && last_purge.is_none()
-            && !evidence.is_copy_later(&local)
-            && self.copier.journal.was_queued(key, copy.0).await?)
+        if last_purge.is_some() || evidence.is_copy_later(&local) {
+            return Ok(false);
+        }
+        // The copy may be an earlier local write whose event this worker has not seen: an older version that the bucket still has, or
+        // an upload of a full comparison, which is in the journal.
+        let has_versions = local_object.is_some() && versioning != VersioningMode::Unversioned;
+        Ok(has_versions && self.has_noncurrent_version(key, copy.0).await?
+            || evidence.results_in(local.etag) && self.copier.journal.was_queued(key, copy.0).await?)
+    }
+
+    async fn has_noncurrent_version(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
+        let versions =
+            versions_of(&self.copier.objects, &self.copier.bucket, [key.to_owned()].into()).await?;
+        Ok(versions.into_values().flatten().skip(1).any(|entry| entry.version.etag == etag))
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Shared {
     errors: BTreeMap<Activity, (u32, String)>,
     /// The keys whose last job left an outdated object in the replica. Dropping a key's sender makes that job's task repair the object.
     outdated: BTreeMap<String, oneshot::Sender<()>>,
+    /// The evidence of each failed key's last events. Without it, a retry could take an outdated copy for a newer one.
+    failed: BTreeMap<String, Evidence>,
 }
 
 pub(super) struct Replicator<'a> {
@@ -136,6 +138,7 @@ impl<'a> Replicator<'a> {
             read,
             errors: BTreeMap::new(),
             outdated: BTreeMap::new(),
+            failed: BTreeMap::new(),
         };
         Self {
             subscription,
@@ -289,7 +292,7 @@ impl<'a> Replicator<'a> {
 
     fn finish_job(&self, key: &str, Finished { mut remaining, progress, result, release }: Finished) {
         let (now, bucket) = (self.subscription.env.now(), &self.subscription.bucket.name);
-        let Shared { queue, state, outdated, .. } = &mut *self.shared.lock();
+        let Shared { queue, state, outdated, failed, .. } = &mut *self.shared.lock();
         state.skipped_versions += progress.skipped.len() as u64;
         // A failed object counts as vanished when its retry finds nothing to send.
         state.vanished +=
@@ -311,16 +314,19 @@ impl<'a> Replicator<'a> {
         let Err(error) = result else {
             queue.finish(key, progress.has_written, now);
             state.clear_failure(key);
+            failed.remove(key);
             state.is_used = true;
             return;
         };
         if matches!(error, DomainError::CustomerKeyMissing) {
             queue.finish(key, false, now);
             state.clear_failure(key);
+            failed.remove(key);
             state.skipped_encrypted += 1;
             return;
         }
         self.restart_if_bucket_missing(state, &error);
+        let evidence = remaining.event.map(|_| remaining.evidence.clone());
         if is_object_error(&error) {
             queue.finish(key, false, now);
         } else {
@@ -334,6 +340,7 @@ impl<'a> Replicator<'a> {
         }
         tracing::warn!(bucket, key, %error, "cannot replicate an object; the others continue");
         state.add_failure(key, &error.to_string());
+        failed.extend(evidence.filter(|_| state.has_failure(key)).map(|evidence| (key.to_owned(), evidence)));
     }
 
     async fn retry_failed(&self) {
@@ -344,7 +351,8 @@ impl<'a> Replicator<'a> {
             let keys = shared.state.keys_to_retry();
             pause = if keys.is_empty() { FIRST_RETRY } else { (pause * 2).min(MAX_RETRY) };
             for key in keys {
-                shared.queue.add(key, Job::default(), self.subscription.env.now());
+                let evidence = shared.failed.get(&key).cloned().unwrap_or_default();
+                shared.queue.add(key, Job { evidence, ..Job::default() }, self.subscription.env.now());
             }
             self.job_added.notify_one();
         }
