@@ -4,6 +4,7 @@
 //! points are taken on a schedule, and *extra* points on request. A point begins to *age* towards its expiry once a later daily point is stored.
 
 mod automatic;
+mod erasure;
 mod hourly;
 mod moves;
 mod reads;
@@ -282,21 +283,6 @@ impl Mirror {
             disk.request(Backlog::Compare);
             disk.start_check();
         }
-    }
-
-    /// Rewrites the mirror from scratch, so that overwritten rows remain only in existing points.
-    pub async fn rewrite(self: &Arc<Self>) -> Result<(), RecoveryError> {
-        let operation = self.begin(DiskTask::is_busy).await;
-        self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Rewrite));
-        self.write(&operation, StateKind::Newest).await.map(drop)
-    }
-
-    /// Starts to erase the rows that no state has any more, as soon as the disks have the latest changes.
-    pub(crate) async fn erase(&self) {
-        let _operation = self.begin(DiskTask::is_loading).await;
-        let inner = self.inner.lock();
-        let sequence = inner.schedule.sequence + u64::from(self.engine.has_changes());
-        inner.disks.values().filter(|_| self.has_layout()).for_each(|disk| disk.erase(sequence));
     }
 
     pub fn point_ids(&self) -> Vec<u64> {
