@@ -1,9 +1,11 @@
 //! Disks that are added, retired, left out of the configuration, or have bad sectors, on a running node with one copy.
 
-use crate::blocks_support::on_node::{drop_reference, packed_at};
+use crate::blocks_support::on_node::{call, drop_reference, packed_at};
 use crate::blocks_support::single::{SingleNode, len_of, put, read};
 use crate::blocks_support::{block, memory};
+use hayloft_proto_rpc::message::block::GetBlock;
 use hayloft_proto_rpc::resources::DiskDetail;
+use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{DiskConfig, Health};
 use hayloft_storage::data_disks;
@@ -204,4 +206,33 @@ async fn a_disk_with_many_bad_sectors_is_drained_only_if_another_has_space() {
     assert_eq!(unreadable(&single).await, lost);
     old.unplug();
     assert_eq!((lost.len(), unreadable(&single).await), (20, lost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_sector_is_a_bad_copy_but_an_unreadable_disk_is_not() {
+    let (single, [old, _]) = filled().await;
+    let is_bad_copy = async |seed| {
+        let get = GetBlock { block: block(seed, len_of(seed)).0 };
+        call(single.node(), &get, Body::empty()).await.err().unwrap().is_bad_copy()
+    };
+    scratch(&single, &old, 1).await;
+    assert!(is_bad_copy(1).await);
+    old.fail_reads(true);
+    assert!(!is_bad_copy(20).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rewrite_of_the_mirror_stays_within_the_hosts_limit() {
+    let (single, _disks) = filled().await;
+    let recovery = &single.background().recovery;
+    recovery.enable().await.unwrap();
+    let growth_below = async |limit| {
+        single.node().blocks.store.space_limit().update(limit, 0, 0);
+        let before = recovery.status().mirror_bytes;
+        recovery.rewrite().await.unwrap();
+        sleep(MINUTE).await;
+        recovery.status().mirror_bytes.saturating_sub(before)
+    };
+    let (limited, unlimited) = (growth_below(Some(1000)).await, growth_below(None).await);
+    assert!(limited < unlimited / 4, "{limited} {unlimited}");
 }

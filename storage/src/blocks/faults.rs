@@ -55,7 +55,7 @@ impl Volume {
     }
 
     /// Whether the marker or the start of some segment can be read from the device.
-    fn reads_elsewhere(&self) -> bool {
+    pub(super) fn reads_elsewhere(&self) -> bool {
         let segments: Vec<u32> = self.usage.lock().segments().into_keys().collect();
         let spread = segments.iter().step_by(segments.len().div_ceil(PROBED_SEGMENTS).max(1));
         spread.map(|segment| segment_path(*segment)).chain([MARKER.to_owned()]).any(|path| {

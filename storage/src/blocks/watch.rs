@@ -82,6 +82,12 @@ impl BlockStore {
         .await
     }
 
+    /// Whether other places of a location's disk can be read now. Call it after an I/O error, to tell a bad sector from a failing disk.
+    pub(crate) async fn reads_elsewhere(&self, location: &Location) -> Result<bool, BlockError> {
+        let Ok(volume) = self.volume(location) else { return Ok(false) };
+        self.blocking_with_permit(volume.reads.clone(), move || Ok(volume.reads_elsewhere())).await
+    }
+
     /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.
     pub(super) async fn check_disks(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();

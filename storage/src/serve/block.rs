@@ -279,7 +279,7 @@ impl Service {
                 to_fetch.push(block);
             }
         }
-        // A node that holds a reference must also hold its share of the block.
+        // A node that holds a reference must also hold its share of the block. Queue it anew, because an old entry may be about to end.
         self.background.check_blocks(&to_fetch).await?;
         reply(&response)
     }
@@ -338,13 +338,25 @@ impl Service {
                 read = self.node.blocks.store.get(&block, &location).await;
             }
         }
-        if let Err(error) = &read
-            && (error.is_lost_copy() || !self.node.blocks.store.is_readable(&location))
-        {
+        let store = &self.node.blocks.store;
+        let is_io_error = |read: &Result<Bytes, BlockError>| matches!(read, Err(BlockError::Io { .. }));
+        // A read that fails twice on a disk that still works has met a bad sector. Callers must treat that as a corrupt copy, or they would
+        // wait forever for a block that no node can read.
+        let mut has_bad_sector = false;
+        if is_io_error(&read) && store.reads_elsewhere(&location).await? {
+            read = store.get(&block, &location).await;
+            has_bad_sector = is_io_error(&read) && store.reads_elsewhere(&location).await?;
+        }
+        let Err(error) = read else { return Ok(read?) };
+        if has_bad_sector || error.is_lost_copy() || !store.is_readable(&location) {
             tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
             block_copies::queue_for_resync(&self.background, vec![block]).await?;
         }
-        Ok(read?)
+        Err(if has_bad_sector {
+            RpcError::remote(RemoteCode::Corrupt, error.to_string())
+        } else {
+            error.into()
+        })
     }
 
     /// Reports this node's readable share of each block.
