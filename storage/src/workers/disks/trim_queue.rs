@@ -73,7 +73,9 @@ pub(super) fn read_page(
         let holding = node.holding(layout, &*view, &block)?;
         // A block with a damaged reference is not trimmed.
         let references = tables.references(&overlay, &block).ok().filter(|references| references.is_live);
-        let is_excess = layout.holds(node.id, partition) && holding.is_excess();
+        // A copy on an offline disk stays queued, because nothing queues it again when the disk returns.
+        let is_offline = holding.location.is_some() && holding.held == Share::Nothing;
+        let is_excess = layout.holds(node.id, partition) && (is_offline || holding.is_excess());
         let (true, Some(location), Some(references)) =
             (is_excess, holding.location, references.and_then(|r| r.digest))
         else {
@@ -84,7 +86,7 @@ pub(super) fn read_page(
         page.bytes += u64::from(location.len);
         // Use the absolute difference, so that an entry that a wrong clock dated far in the future is also due.
         let is_due = u128::from(now_ms.abs_diff(entry.queued_ms)) >= grace.as_millis();
-        if is_due && node.control.is_member(partition) && !layout.is_changed(partition) {
+        if is_due && !is_offline && node.control.is_member(partition) && !layout.is_changed(partition) {
             let target = holding.target;
             page.due.push(Candidate { queued: (key, entry), block, partition, location, target, references });
         }
