@@ -42,7 +42,9 @@ impl HoleSweep {
             let read = move |node: &Node| {
                 let batch = ScanBatch::read(node, records, BATCH_BYTES)?;
                 // The releases must be durable before their blocks are gone, and so must the rows in the redo records.
-                node.rows.engine.sync()?;
+                if !batch.dead.is_empty() {
+                    node.rows.engine.sync()?;
+                }
                 Ok(batch)
             };
             let batch = read_blocking(node, read).await?;

@@ -355,7 +355,7 @@ fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<StepRes
     let offset = if segment == position.segment { position.offset } else { 0 };
     let Ok(records) = node.blocks.store.scan_segment(disk, segment, offset) else { return Ok(found) };
     let batch = ScanBatch::read(node, records, STEP_BYTES)?;
-    (found.bytes, found.blocks) = (batch.bytes, batch.records);
+    (found.bytes, found.blocks) = (batch.bytes, batch.record_count());
     found.live = batch.live.len() as u64;
     found.damaged.extend(batch.damaged.then_some(segment));
     found.segment_done = batch.next.is_none().then_some(segment);

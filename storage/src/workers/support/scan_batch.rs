@@ -16,8 +16,6 @@ pub(crate) struct ScanBatch {
     /// The live records: those in the block index, and those retained for recovery points.
     pub(crate) live: Vec<(Hash, Location)>,
     pub(crate) dead: Vec<(Hash, Location)>,
-    /// All records, dead ones too.
-    pub(crate) records: u64,
     pub(crate) bytes: u64,
     /// Whether anything could not be read.
     pub(crate) damaged: bool,
@@ -26,6 +24,10 @@ pub(crate) struct ScanBatch {
 }
 
 impl ScanBatch {
+    pub(crate) fn record_count(&self) -> u64 {
+        (self.live.len() + self.dead.len()) as u64
+    }
+
     /// Reads about `bytes` of the records. Blocks its thread.
     pub(crate) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
         let mut batch = Self::default();
@@ -38,7 +40,6 @@ impl ScanBatch {
                     continue;
                 }
             };
-            batch.records += 1;
             if copy_at(&*node.rows.engine.snapshot(), &hash, &location)? == Some(location) {
                 batch.live.push((hash, location));
             } else {
