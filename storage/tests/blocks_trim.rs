@@ -19,6 +19,7 @@ use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::Overlay;
+use hayloft_storage::tables::queue::{self, Kind};
 use hayloft_storage::workers::disks::trim;
 use hayloft_storage::workers::repair::scrub;
 use std::time::Duration;
@@ -155,4 +156,44 @@ async fn changed_references_invalidate_a_confirmation_and_a_trim() {
     assert_eq!(commit.submit(Job::trim(hash, entry.clone(), None, before)).await.unwrap().done, [false]);
     assert_eq!(held(node, hash).await, Share::Whole);
     assert_eq!(commit.submit(Job::trim(hash, entry, None, digest(node, hash))).await.unwrap().done, [true]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_missed_a_new_reference_keeps_its_fragment_when_the_old_one_is_deleted() {
+    let (running, _) = start(PlantedBugs::default()).await;
+    let [(kept, _), (released, _)] = [put_coded(&running, 1).await, put_coded(&running, 2).await];
+    until_trimmed(&running, kept).await;
+    until_trimmed(&running, released).await;
+    let (node, before) = (&running[0].node, locations(&running[0].node, &[kept]).await);
+    for other in &running[1..] {
+        merge(&other.node, reference_of(kept, 2, StorageClass::Coded, false)).await;
+    }
+    for hash in [kept, released] {
+        for one in &running {
+            merge(&one.node, reference_of(hash, 1, StorageClass::Coded, true)).await;
+        }
+    }
+    until("the other block is released", async || held(node, released).await == Share::Nothing).await;
+    assert_eq!(locations(node, &[kept]).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_whole_copy_stays_queued_for_trimming_while_its_disk_is_offline() {
+    let (running, disks) = start(PlantedBugs::default()).await;
+    let node = &running[0].node;
+    for disk in &disks[1..] {
+        disk.set_read_only(true);
+    }
+    let (hash, _) = put_coded(&running[..1], 1).await;
+    disks[0].unplug();
+    let location = locations(node, &[hash]).await[0];
+    until("the disk is offline", async || !node.blocks.store.is_still_readable(&location).await.unwrap())
+        .await;
+    let queued_copies = || queue::read(&*node.rows.engine, &Kind::TrimBlock.range(), 9).unwrap().len();
+    // Several passes of the trim worker.
+    for _ in 0..6 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        running[0].background.workers.wake(trim::NAME);
+        assert_eq!(queued_copies(), 1);
+    }
 }

@@ -25,4 +25,5 @@ pub(crate) mod rollback;
 pub mod tombstones;
 mod version_liveness;
 
+pub(crate) use references::read_page;
 pub(crate) use version_liveness::{merge_copies, write_merge};

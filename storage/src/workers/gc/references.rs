@@ -183,7 +183,7 @@ async fn read_manifests(
 }
 
 /// A page of rows merged from a read quorum, in order, and the start of the next page.
-pub(super) async fn read_page<R: Row>(
+pub(crate) async fn read_page<R: Row>(
     node: &Arc<Node>,
     placement: Hash,
     request: ReadRange,

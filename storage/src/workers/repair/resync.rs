@@ -14,11 +14,11 @@
 //! repeatedly, in batches and in partition order. Apart from the queue, it only remembers the backoffs and which entries are waiting
 //! for their grace period.
 
-use super::former_members;
 use super::read_ahead::Source;
 use super::resync_order::{QUERY_DEADLINE, Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
 use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
+use super::{former_members, missed_references};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
 use crate::limits::MAX_STORED_BLOCK;
@@ -296,6 +296,11 @@ impl Resync {
         let done = stream::iter(tasks).map(async |task| {
             let done = match task.action {
                 Action::Check(location) => self.check(background, task.block, location, report).await,
+                Action::Release { ignore_references: false }
+                    if missed_references::may_exist(background, &task).await =>
+                {
+                    Ok(false)
+                }
                 Action::Release { ignore_references } => {
                     let done = release(node, task.block, ignore_references).await;
                     report.count(u64::from(matches!(done, Ok(true))), 0);
