@@ -7,7 +7,7 @@ use crate::world::World;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::layout::{Partition, Share, partition_of};
+use hayloft_common::layout::{Partition, Share, partition_of_key};
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_storage::meta::Engine as _;
 use hayloft_storage::tables::stored::Stored;
@@ -67,7 +67,7 @@ impl Inventory {
 
     pub(super) fn without_partitions(mut self, excluded: &BTreeSet<(HostId, Partition)>, bits: u8) -> Self {
         for (host, node) in &mut self.0 {
-            node.shares.retain(|block, _| !excluded.contains(&(*host, partition_of(block, bits))));
+            node.shares.retain(|block, _| !excluded.contains(&(*host, partition_of_key(&block.0, bits))));
             node.rows.retain(|(key, _)| {
                 !inspect::partition_of(key).is_some_and(|partition| excluded.contains(&(*host, partition)))
             });
@@ -78,6 +78,17 @@ impl Inventory {
     pub(super) fn can_rebuild(&self, block: &Hash) -> bool {
         let shares: Vec<Share> = self.0.values().filter_map(|node| node.shares.get(block).copied()).collect();
         Share::can_rebuild(&shares)
+    }
+
+    /// Whether each node has the row of `version`, and its shares of `blocks`.
+    pub(super) fn describe(&self, version: VersionId, blocks: &BTreeSet<Hash>) -> String {
+        let describe = |(host, node): (&HostId, &Holdings)| {
+            let has_row =
+                node.rows.iter().any(|(_, row)| row.live().is_some_and(|live| live.blocks_id() == version));
+            let shares: Vec<_> = blocks.iter().map(|block| (block, node.shares.get(block))).collect();
+            format!("[s{host}: row {has_row}, {shares:?}]")
+        };
+        self.0.iter().map(describe).collect()
     }
 
     /// Returns the key and id of each recoverable version in `live_versions`. A version is recoverable if it is still live after the rows of all nodes are

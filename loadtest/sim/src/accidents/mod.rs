@@ -197,15 +197,14 @@ impl Scenario<'_> {
         let confirmed = &self.operator.confirmed;
         let before = before
             .without(|host| confirmed.nodes.contains(&host))
-            .without_partitions(&confirmed.partitions, world.knobs.partition_bits)
-            .recoverable(live_versions);
-        let after = Inventory::take(world, live_versions)?.recoverable(live_versions);
-        if let Some((key, version)) =
-            before.difference(&after).find(|(_, version)| !self.operator.has_purged(*version))
-        {
+            .without_partitions(&confirmed.partitions, world.knobs.partition_bits);
+        let after = Inventory::take(world, live_versions)?;
+        let lost = &before.recoverable(live_versions) - &after.recoverable(live_versions);
+        if let Some((key, version)) = lost.iter().find(|(_, version)| !self.operator.has_purged(*version)) {
+            let [before, after] =
+                [before, after].map(|inventory| inventory.describe(*version, &live_versions[version]));
             anyhow::bail!(
-                "version {version} of [{key}] could be recovered before, but not afterwards; its blocks: {:?}",
-                live_versions[version]
+                "version {version} of [{key}] could be recovered before, but not afterwards: the nodes had {before}, and have {after}"
             );
         }
         self.check_deleted().await?;

@@ -11,7 +11,7 @@ use hayloft_common::layout::{Layout, Share};
 use hayloft_common::schema::{BlockRefRow, StorageClass, TableId};
 use hayloft_loadtest_core::check::Holder;
 use hayloft_storage::blocks::format::{HEADER, check_record, plain_path, segment_path};
-use hayloft_storage::blocks::{DiskAddress, Location};
+use hayloft_storage::blocks::{DiskAddress, Location, MARKER};
 use hayloft_storage::disk::{Access, Disk as _, MemoryDisk};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step, View};
 use hayloft_storage::tables::Tables;
@@ -96,7 +96,11 @@ pub(super) fn read_record(disk: &MemoryDisk, block: &Hash, location: &Location) 
     Ok(check_record(&record, block, location.disk, location.place).ok().map(|end| record.slice(HEADER..end)))
 }
 
-/// The share that is really on a node's disks, and its bytes. If a disk cannot be read, the index is trusted.
+fn can_read_marker(disk: &MemoryDisk) -> bool {
+    disk.open(MARKER, Access::Read).and_then(|file| file.read_range(0, 1)).is_ok()
+}
+
+/// The share that is really on a node's disks, and its bytes. If a whole disk cannot be read, the index is trusted.
 pub(crate) fn stored(
     world: &World,
     host: HostId,
@@ -105,12 +109,13 @@ pub(crate) fn stored(
 ) -> (Share, Option<Bytes>) {
     let mut share = Share::Nothing;
     for disk in 0..world.disks(host).len() {
-        match read_record(&world.disk(host, disk), block, location) {
+        let disk = world.disk(host, disk);
+        match read_record(&disk, block, location) {
             Ok(Some(bytes)) => {
                 return (fragment::index_of(&bytes).map_or(Share::Whole, Share::Fragment), Some(bytes));
             }
-            Ok(None) => {}
-            Err(_) => share = location.share(),
+            Err(_) if !can_read_marker(&disk) => share = location.share(),
+            Ok(None) | Err(_) => {}
         }
     }
     (share, None)

@@ -190,10 +190,7 @@ impl Nodes {
                 }
                 let used = self.used(host);
                 if used > bytes + self.margin(host, RECORD_MARGIN) + segment {
-                    return anyhow::anyhow!(
-                        "{} is overfilled: it uses {used} of {bytes} bytes",
-                        self.world.name(host)
-                    );
+                    return anyhow::anyhow!("{} is overfilled: {self}", self.world.name(host));
                 }
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
