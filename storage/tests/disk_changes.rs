@@ -215,8 +215,11 @@ async fn a_bad_sector_is_a_bad_copy_but_an_unreadable_disk_is_not() {
         let get = GetBlock { block: block(seed, len_of(seed)).0 };
         call(single.node(), &get, Body::empty()).await.err().unwrap().is_bad_copy()
     };
-    scratch(&single, &old, 1).await;
-    assert!(is_bad_copy(1).await);
+    scratch(&single, &old, 31).await;
+    assert!(is_bad_copy(31).await && read(single.node(), 0).await);
+    old.unplug();
+    old.plug_in();
+    assert!(!is_bad_copy(0).await && read(single.node(), 0).await, "a handle from before the disk returned");
     old.fail_reads(true);
     assert!(!is_bad_copy(20).await);
 }

@@ -1,10 +1,12 @@
 //! Counts a disk's errors, and tells a bad sector from a disk that no longer reads.
 
 use super::disk_health::Event;
-use super::format::{HEADER, segment_path};
+use super::format::{HEADER, plain_path, segment_path};
 use super::marker::MARKER;
 use super::volume::Volume;
+use super::{DiskAddress, Location};
 use crate::disk::Access;
+use hayloft_common::hash::Hash;
 use hayloft_common::process::is_shortage;
 use std::fmt::Display;
 use std::io;
@@ -54,8 +56,22 @@ impl Volume {
         });
     }
 
+    /// Whether a block's file opens but its record cannot be read, both before and after a successful read elsewhere. A disk that was briefly
+    /// away must not pass, because an operator may purge a block that no node can read.
+    pub(super) fn has_bad_sector(&self, hash: &Hash, location: &Location) -> bool {
+        let (path, offset) = match location.place {
+            DiskAddress::Plain => (plain_path(hash).1, 0),
+            DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
+        };
+        let fails = || {
+            let Ok(file) = self.disk.open(&path, Access::Read) else { return false };
+            file.read_range(offset, HEADER + location.len as usize).is_err_and(|error| !is_shortage(&error))
+        };
+        fails() && self.reads_elsewhere() && fails()
+    }
+
     /// Whether the marker or the start of some segment can be read from the device.
-    pub(super) fn reads_elsewhere(&self) -> bool {
+    fn reads_elsewhere(&self) -> bool {
         let segments: Vec<u32> = self.usage.lock().segments().into_keys().collect();
         let spread = segments.iter().step_by(segments.len().div_ceil(PROBED_SEGMENTS).max(1));
         spread.map(|segment| segment_path(*segment)).chain([MARKER.to_owned()]).any(|path| {

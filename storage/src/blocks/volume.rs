@@ -384,6 +384,8 @@ impl Volume {
                 match location.place {
                     DiskAddress::Plain => self.read_failed(&plain_path(hash).1, 0, &error),
                     DiskAddress::Packed { segment, offset } => {
+                        // The handle may be from before the disk was mounted again.
+                        self.segments.lock().pop(&segment);
                         self.read_failed(&segment_path(segment), offset.into(), &error);
                     }
                 }

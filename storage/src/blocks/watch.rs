@@ -15,6 +15,7 @@ use super::{AbsentDisk, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id}
 use crate::budget::reserve_of;
 use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
+use hayloft_common::hash::Hash;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -82,10 +83,11 @@ impl BlockStore {
         .await
     }
 
-    /// Whether other places of a location's disk can be read now. Call it after an I/O error, to tell a bad sector from a failing disk.
-    pub(crate) async fn reads_elsewhere(&self, location: &Location) -> Result<bool, BlockError> {
-        let Ok(volume) = self.volume(location) else { return Ok(false) };
-        self.blocking_with_permit(volume.reads.clone(), move || Ok(volume.reads_elsewhere())).await
+    /// After an I/O error, tells a bad sector in a block's record from a failing or absent disk.
+    pub(crate) async fn has_bad_sector(&self, hash: Hash, location: Location) -> Result<bool, BlockError> {
+        let Ok(volume) = self.volume(&location) else { return Ok(false) };
+        self.blocking_with_permit(volume.reads.clone(), move || Ok(volume.has_bad_sector(&hash, &location)))
+            .await
     }
 
     /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.

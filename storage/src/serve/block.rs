@@ -338,25 +338,15 @@ impl Service {
                 read = self.node.blocks.store.get(&block, &location).await;
             }
         }
-        let store = &self.node.blocks.store;
-        let is_io_error = |read: &Result<Bytes, BlockError>| matches!(read, Err(BlockError::Io { .. }));
-        // A read that fails twice on a disk that still works has met a bad sector. Callers must treat that as a corrupt copy, or they would
-        // wait forever for a block that no node can read.
-        let mut has_bad_sector = false;
-        if is_io_error(&read) && store.reads_elsewhere(&location).await? {
-            read = store.get(&block, &location).await;
-            has_bad_sector = is_io_error(&read) && store.reads_elsewhere(&location).await?;
-        }
-        let Err(error) = read else { return Ok(read?) };
+        let (store, Err(error)) = (&self.node.blocks.store, &read) else { return Ok(read?) };
+        // Callers must treat a bad sector as a corrupt copy, or they would wait forever for a block that no node can read.
+        let has_bad_sector =
+            matches!(error, BlockError::Io { .. }) && store.has_bad_sector(block, location).await?;
         if has_bad_sector || error.is_lost_copy() || !store.is_readable(&location) {
             tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
             block_copies::queue_for_resync(&self.background, vec![block]).await?;
         }
-        Err(if has_bad_sector {
-            RpcError::remote(RemoteCode::Corrupt, error.to_string())
-        } else {
-            error.into()
-        })
+        if has_bad_sector { Err(RpcError::remote(RemoteCode::Corrupt, error.to_string())) } else { Ok(read?) }
     }
 
     /// Reports this node's readable share of each block.
