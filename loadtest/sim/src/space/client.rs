@@ -241,7 +241,7 @@ impl Client {
                 item.values().contains(&Some(&content.bytes(0..content.len))),
                 "the item [{key}] is lost"
             );
-            self.delete_item(key, item.context()).await?;
+            self.delete_item(key, item.context()).await.context("a full cluster cannot delete an item")?;
         }
         Ok(())
     }
@@ -278,12 +278,16 @@ impl Client {
         Ok(())
     }
 
-    /// Deletes the items with an unknown outcome that were stored, and can be read by now.
+    /// Deletes the items with an unknown outcome that were stored, and can be read by now. A full replica that lacks such an item
+    /// refuses its deletion, so that is left to a later call.
     pub(super) async fn delete_doubtful_items(&self) -> anyhow::Result<()> {
         for key in &self.doubtful_items {
             let item = self.read_item(key).await?;
             if item.values().iter().any(Option::is_some) {
-                self.delete_item(key, item.context()).await?;
+                match self.delete_item(key, item.context()).await {
+                    Err(Failure::Domain(DomainError::NoSpace { .. })) => {}
+                    deleted => deleted?,
+                }
             }
         }
         Ok(())
@@ -296,11 +300,11 @@ impl Client {
         Ok(found.await?.pop().flatten().unwrap_or_default())
     }
 
-    async fn delete_item(&self, key: &str, context: Context) -> anyhow::Result<()> {
+    async fn delete_item(&self, key: &str, context: Context) -> Result<(), Failure> {
         let deletion = insert_of(key, "", context, None);
         let deleted = self.call(&deletion, |daemon, bucket, item| async move {
             Ok(daemon.k2v.insert(bucket.id(), vec![item]).await?)
         });
-        deleted.await.map(drop).context("a full cluster cannot delete an item")
+        deleted.await.map(drop)
     }
 }
