@@ -272,3 +272,19 @@ def test_restic_restores_and_prunes_on_a_full_server(lab: Lab, limit: str) -> No
     assert next((lab.top / "restored").rglob("999")).read_bytes() == (folder / "999").read_bytes()
     restic("forget", "--keep-last", 1, "--prune")
     store.check_recovery()
+
+
+def test_blocks_on_a_device_that_fails_below_btrfs_do_not_count_as_damaged(lab: Lab) -> None:
+    disk = lab.disk("btrfs", 600)
+    store = lab.store(lab.top, "--data", disk / "data")
+    assert store.put(MB // 2)
+    free(disk)
+    device = subprocess.check_output(["findmnt", "-no", "SOURCE", disk], text=True).strip()
+    run("truncate", "-s", "1M", lab.top / "disk.img")
+    run("losetup", "-c", device)
+    for file in disk.glob("data/[bs]*/**/*.*"):
+        run("dd", f"if={file}", "iflag=nocache", "count=0", "status=none")
+    with pytest.raises(ClientError) as failure:
+        store.s3.get_object(Bucket="photos", Key=next(iter(store.objects)))
+    # A purge needs what 500 would mean: that every node has found its copy damaged.
+    assert failure.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503

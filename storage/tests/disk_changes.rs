@@ -220,8 +220,23 @@ async fn a_bad_sector_is_a_bad_copy_but_an_unreadable_disk_is_not() {
     old.unplug();
     old.plug_in();
     assert!(!is_bad_copy(0).await && read(single.node(), 0).await, "a handle from before the disk returned");
+    old.fail_syncs(1);
+    assert!(!is_bad_copy(31).await, "only its cache may be working");
     old.fail_reads(true);
     assert!(!is_bad_copy(20).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_sector_in_a_retained_block_marks_its_point_as_damaged() {
+    let (single, [old, _]) = filled().await;
+    let recovery = &single.background().recovery;
+    recovery.enable().await.unwrap();
+    scratch(&single, &old, 31).await;
+    drop_reference(single.node(), block(31, len_of(31)).0).await;
+    sleep(MINUTE).await;
+    scrub::start(single.background()).await.unwrap();
+    sleep(MINUTE).await;
+    assert!(!recovery.status().damaged_points.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

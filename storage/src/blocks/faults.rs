@@ -1,7 +1,7 @@
 //! Counts a disk's errors, and tells a bad sector from a disk that no longer reads.
 
 use super::disk_health::Event;
-use super::format::{HEADER, plain_path, segment_path};
+use super::format::{HEADER, TMP, plain_path, segment_path};
 use super::marker::MARKER;
 use super::volume::Volume;
 use super::{DiskAddress, Location};
@@ -17,6 +17,7 @@ const PLACE_BYTES: u64 = 1 << 20;
 const MAX_PLACES: usize = 10_000;
 /// The number of segments that are tried before a disk counts as unreadable.
 const PROBED_SEGMENTS: usize = 8;
+const PROBE_BYTES: usize = 16 << 10;
 
 impl Volume {
     pub(super) fn count_error(&self, action: &str, error: &dyn Display) {
@@ -56,8 +57,8 @@ impl Volume {
         });
     }
 
-    /// Whether a block's file opens but its record cannot be read, both before and after a successful read elsewhere. A disk that was briefly
-    /// away must not pass, because an operator may purge a block that no node can read.
+    /// Whether a block's file opens but its record cannot be read, both before and after the device has proved to work. A disk that is
+    /// failing or was briefly away must not pass, because an operator may purge a block that no node can read.
     pub(super) fn has_bad_sector(&self, hash: &Hash, location: &Location) -> bool {
         let (path, offset) = match location.place {
             DiskAddress::Plain => (plain_path(hash).1, 0),
@@ -67,7 +68,18 @@ impl Volume {
             let Ok(file) = self.disk.open(&path, Access::Read) else { return false };
             file.read_range(offset, HEADER + location.len as usize).is_err_and(|error| !is_shortage(&error))
         };
-        fails() && self.reads_elsewhere() && fails()
+        fails() && self.write_and_read_back(hash).is_ok() && fails()
+    }
+
+    /// Reading a small file proves nothing, because btrfs keeps its contents in cached metadata.
+    fn write_and_read_back(&self, hash: &Hash) -> io::Result<()> {
+        let (path, bytes) = (format!("{TMP}/probe-{hash}"), [0xa5; PROBE_BYTES]);
+        let result = self.disk.create_filled(&path, &[&bytes], true).and_then(|file| {
+            file.sync()?;
+            file.evict(0..PROBE_BYTES as u64);
+            file.read_range(0, PROBE_BYTES).map(drop)
+        });
+        result.and(self.disk.remove(&path))
     }
 
     /// Whether the marker or the start of some segment can be read from the device.

@@ -356,6 +356,8 @@ pub(crate) async fn verify(
             // A copy that only recovery points keep cannot be fetched again. It stays, because it may read later.
             if node.blocks.locate(block).await?.as_ref() == Some(location) {
                 queue_for_resync(background, vec![block]).await?;
+            } else if node.blocks.store.has_bad_sector(block, *location).await? {
+                background.recovery.record_lost_block(block, *location).await;
             }
             Ok(true)
         }
