@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterator
 from typing import Any
@@ -91,7 +92,10 @@ def test_the_readme_runs_rclone_without_root(home: pathlib.Path, browser: Browse
 def test_pyarrow_reads_one_column_without_root(home: pathlib.Path, browser: Browser) -> None:
     (home / "distant.toml").write_text(DISTANT)
     shutil.copy(ROOT / "loadtest/acceptance/apps/parquet.py", home)
-    commands = " ".join(f"--exec 'python/bin/python parquet.py {action}'" for action in ("write", "read"))
+    # The environment's link to its interpreter may lead through a private directory.
+    packages = pathlib.Path(sysconfig.get_path("purelib")).relative_to(sys.prefix)
+    python = f"PYTHONPATH=python/{packages} {os.path.realpath(sys.executable)}"
+    commands = " ".join(f"--exec '{python} parquet.py {action}'" for action in ("write", "read"))
     done = as_nobody(home, f"hayloft-loadtest rehearse distant.toml {commands}")
     assert done.returncode == 0, done.stderr
     written, read = done.stdout.splitlines()

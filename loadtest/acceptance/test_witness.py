@@ -94,9 +94,12 @@ def test_a_full_spool_refuses_only_uploads_of_blocks(own_cluster: Cluster) -> No
     doomed, objects = put(s3, "doomed", MIB), [put(s3, "before", MIB)]
     wait_until_drained(own_cluster, 2 * MIB)
     shares.stop(away)
-    with pytest.raises(ClientError, match="InsufficientStorage") as refusal:
+    # The write that meets the limit may have an unknown outcome. Later ones are refused.
+    with pytest.raises(ClientError, match="InsufficientStorage|not known whether the write took effect"):
         for n in range(SPOOL_MIB + 1):
             objects.append(put(s3, str(n), MIB))
+    with pytest.raises(ClientError, match="InsufficientStorage") as refusal:
+        put(s3, "refused", MIB)
     assert len(objects) > SPOOL_MIB / 2
     for word in ["spool", witness["name"], away["name"]]:
         assert word in refusal.value.response["Error"]["Message"]
@@ -109,7 +112,7 @@ def test_a_full_spool_refuses_only_uploads_of_blocks(own_cluster: Cluster) -> No
     s3.delete_object(**doomed.request)
     read_all(own_cluster, objects)
     listed = {entry["Key"] for entry in s3.list_objects_v2(Bucket="dev")["Contents"]}
-    assert listed == {stored.request["Key"] for stored in objects}
+    assert listed - {str(n)} == {stored.request["Key"] for stored in objects}
 
     shares.bring_back(own_cluster, away)
     wait_until_drained(own_cluster, size_of(objects) - 1000)

@@ -4,7 +4,7 @@ use super::error::AcmeError;
 use crate::tls::ACME_ALPN;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use rcgen::{CertificateParams, CustomExtension};
 use rustls::crypto::aws_lc_rs::sign::any_ecdsa_type;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -26,7 +26,7 @@ impl Resolver {
 
     /// Answers validations of `name`. `digest` is the SHA-256 of the key authorization.
     pub(super) fn add_challenge(&self, name: &str, digest: &[u8]) -> Result<(), AcmeError> {
-        let key = KeyPair::generate()?;
+        let key = super::state::generate_key()?;
         let mut params = CertificateParams::new([name.to_owned()])?;
         params.custom_extensions.push(CustomExtension::new_acme_identifier(digest));
         let chain = vec![params.self_signed(&key)?.der().clone()];
