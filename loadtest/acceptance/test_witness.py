@@ -95,7 +95,7 @@ def test_a_full_spool_refuses_only_uploads_of_blocks(own_cluster: Cluster) -> No
     wait_until_drained(own_cluster, 2 * MIB)
     shares.stop(away)
     # The write that meets the limit may have an unknown outcome. Later ones are refused.
-    with pytest.raises(ClientError, match="InsufficientStorage|not known whether the write took effect"):
+    with pytest.raises(ClientError, match=r"InsufficientStorage|not known whether the write took effect"):
         for n in range(SPOOL_MIB + 1):
             objects.append(put(s3, str(n), MIB))
     with pytest.raises(ClientError, match="InsufficientStorage") as refusal:
