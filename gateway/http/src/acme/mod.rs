@@ -5,6 +5,7 @@
 
 mod certificate;
 mod error;
+mod key;
 mod order;
 mod renewal_info;
 mod resolver;

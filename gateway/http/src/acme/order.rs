@@ -60,7 +60,7 @@ impl<'a> Attempt<'a> {
         account_key: PrivatePkcs8KeyDer<'static>,
         replaces: Option<CertificateIdentifier<'static>>,
     ) -> Result<Self, rcgen::Error> {
-        let certificate_key = super::state::generate_key()?;
+        let certificate_key = super::key::generate()?;
         Ok(Self {
             setup,
             account_key,

@@ -26,7 +26,7 @@ impl Resolver {
 
     /// Answers validations of `name`. `digest` is the SHA-256 of the key authorization.
     pub(super) fn add_challenge(&self, name: &str, digest: &[u8]) -> Result<(), AcmeError> {
-        let key = super::state::generate_key()?;
+        let key = super::key::generate()?;
         let mut params = CertificateParams::new([name.to_owned()])?;
         params.custom_extensions.push(CustomExtension::new_acme_identifier(digest));
         let chain = vec![params.self_signed(&key)?.der().clone()];

@@ -2,6 +2,7 @@
 
 use super::certificate::{Certificate, Record};
 use super::error::AcmeError;
+use super::key;
 use super::shared::{Document, SharedStore, Stored};
 use hayloft_common::env::Env;
 use hayloft_common::file::replace_private;
@@ -56,7 +57,7 @@ impl State {
         let pem = if let Some(Stored { bytes, is_exposed: false }) = self.read(Document::AccountKey).await? {
             bytes
         } else {
-            let pem = generate_key()?.serialize_pem().into_bytes();
+            let pem = key::generate()?.serialize_pem().into_bytes();
             self.write(Document::AccountKey, pem.clone()).await?;
             pem
         };
@@ -100,11 +101,6 @@ impl State {
     }
 }
 
-/// The curve is named, because the library's default may change, and an account must have P-256.
-pub(super) fn generate_key() -> Result<rcgen::KeyPair, rcgen::Error> {
-    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
-}
-
 fn check_writable(dir: &Path) -> io::Result<()> {
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if !existing.is_dir() {
@@ -116,14 +112,4 @@ fn check_writable(dir: &Path) -> io::Result<()> {
 fn replace(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     replace_private(path, bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_acme_client_accepts_a_generated_key() {
-        assert!(Key::from_pkcs8_der(generate_key().unwrap().serialize_der().into()).is_ok());
-    }
 }
