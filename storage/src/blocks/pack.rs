@@ -141,7 +141,8 @@ impl PackWriter {
         Self { node, disk, segment_size, next, current: None, spare: None, small_batches: MIN_SMALL_BATCHES }
     }
 
-    /// Resumes the last segment if it is not full and its header names this node and disk.
+    /// Resumes the last segment if it is not full, its header names this node and disk, and its end can be read. An append to a bad sector would
+    /// fail, and make the whole disk read-only.
     ///
     /// The file is synced first. A killed process may have left unsynced bytes in the page cache, and these must not vanish after a scan
     /// has found them.
@@ -156,8 +157,12 @@ impl PackWriter {
             file.sync()?;
             disk.sync_dir(SEGMENTS)?;
         }
-        let tail = aligned(file.len()?);
-        if tail < self.segment_size && has_segment_header(&*file, self.node, self.disk, segment)? {
+        let len = file.len()?;
+        let tail = aligned(len);
+        if tail < self.segment_size
+            && has_segment_header(&*file, self.node, self.disk, segment)
+            && file.read_range(len.saturating_sub(1), 1).is_ok()
+        {
             self.current = Some(OpenSegment { segment, file, tail, written_end: tail, is_dir_synced: fsync });
         }
         Ok(())
@@ -390,11 +395,10 @@ impl RecordWriter<'_> {
     }
 }
 
-/// Whether the file starts with the header of this segment.
-fn has_segment_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> io::Result<bool> {
-    let mut bytes = [0; HEADER];
-    let len = file.read_at(&mut bytes, 0)?;
-    Ok(SegmentHeader::decode(&bytes[..len]) == Ok(SegmentHeader { node, disk, segment }))
+/// Whether the file starts with a readable header of this segment.
+fn has_segment_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> bool {
+    file.read_range(0, HEADER)
+        .is_ok_and(|bytes| SegmentHeader::decode(&bytes) == Ok(SegmentHeader { node, disk, segment }))
 }
 
 /// The numbers of the segments on a disk, ascending.
