@@ -1,7 +1,8 @@
 //! Layout changes advance automatically while some nodes are down, including the first driver.
 
-use crate::support::{TestCluster, deleted, read_request, retry, rows_of};
-use hayloft_common::layout::{ActiveLayout, PartitionState};
+use crate::support::{TestCluster, deleted, owner, read_request, reference, retry, rows_of, version};
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::{ActiveLayout, PartitionState, Phase};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,8 +57,8 @@ async fn a_request_that_overtakes_its_layout_is_served_when_the_layout_arrives()
     .await;
 }
 
-/// Replaces node 2 with node 3 while node 2 is down and has the only copy of a block. Waits for the change to end.
-async fn move_without_the_last_copy() -> TestCluster {
+/// Starts to replace node 2 with node 3 while node 2 is down and has the only copy of an object's block.
+async fn replace_the_last_copy() -> TestCluster {
     let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.until_stable(1).await;
     nodes.write(0, [1]).await;
@@ -68,12 +69,28 @@ async fn move_without_the_last_copy() -> TestCluster {
         nodes.lose_block(i, 1).await;
     }
     nodes.apply(&[0, 1, 3], 3).await;
+    nodes
+}
+
+async fn move_without_the_last_copy() -> TestCluster {
+    let nodes = replace_the_last_copy().await;
     nodes.skip(2).await;
     nodes.until_stable(2).await;
     nodes
 }
 
-/// An unacknowledged write can also leave a reference on all nodes and its block on only one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replacement_waits_for_a_dead_node_only_if_an_object_needs_a_missing_block() {
+    let with_object = replace_the_last_copy().await;
+    let mut with_failed_upload = TestCluster::with_three_members(4, 3).await;
+    with_failed_upload.until_stable(1).await;
+    with_failed_upload.put(&[reference(Hash::of(b"never stored"), version(1), &owner("key"))]).await;
+    with_failed_upload.take_down(2).await;
+    with_failed_upload.apply(&[0, 1, 3], 3).await;
+    with_failed_upload.until_stable(2).await;
+    assert_eq!(with_object.node(0).control.cluster.layout().phase, Phase::Introduced);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_finishes_although_the_only_copy_of_a_block_is_on_a_lost_node() {
     move_without_the_last_copy().await;

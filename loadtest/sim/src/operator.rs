@@ -435,10 +435,9 @@ async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), is_ov
         return active.queued.is_empty();
     }
     if world.storage_hosts().any(|host| world.is_gone(host)) {
-        // The missing block of a failed write looks like data loss, and blocks the change. So the operator accepts the loss in the end, and the
-        // clients' reads show whether anything acknowledged was lost. With copies, the operator does so only while a node still lacks blocks.
-        let waits_for_blocks = endpoint.1.membership.progress().values().any(|node| node.blocks_left > 0);
-        let accepts_loss = is_overdue && (world.knobs.redundancy != Redundancy::Copies || waits_for_blocks);
+        // With shares, a change may need a skip, to which the missing block of a failed write looks like data loss. So the operator accepts the
+        // loss in the end, and the clients' reads show whether anything acknowledged was lost.
+        let accepts_loss = is_overdue && world.knobs.redundancy != Redundancy::Copies;
         match skip_dead(&endpoint.1, active.current.version, accepts_loss).await {
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));

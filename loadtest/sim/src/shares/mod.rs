@@ -91,7 +91,7 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     let (world, reader) = (monitor.world(), Client::new(monitor, "t"));
     let start = world.log.now();
     reader.read_all(0, READ_TIMEOUT).await;
-    if let Err(reason) = operator::finish(monitor, knobs).await {
+    if let Err(reason) = operator::finish(monitor.world(), knobs).await {
         return world.fail_run(format!("the layout did not stabilize: {reason}"));
     }
     if loss == Some(Loss::BitRot) {

@@ -120,14 +120,6 @@ impl Monitor {
             .collect()
     }
 
-    /// The blocks that cannot be rebuilt, and whose live references were never acknowledged. A failed write leaves such a block if its bytes reached
-    /// only the node that was lost afterwards.
-    pub(super) fn lost_blocks_of_failed_writes(&self) -> BTreeSet<Hash> {
-        let mut lost = BTreeSet::new();
-        self.report(holdings::unrecoverable(self.world()).map(|blocks| lost = blocks));
-        &lost - &BTreeSet::from_iter(self.blocks())
-    }
-
     pub(super) fn blocks_of(&self, key: &str) -> Vec<Hash> {
         self.state.lock().objects.get(key).cloned().unwrap_or_default()
     }

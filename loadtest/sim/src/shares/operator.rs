@@ -1,7 +1,6 @@
 //! The simulated operator of `--shares` runs. It makes layout changes that move fragments or toggle erasure coding and the witness role, and replaces
 //! the destroyed zone.
 
-use super::monitor::Monitor;
 use crate::faults::draw::{any, later};
 use crate::knobs::{CAPACITIES, ShareKnobs, WITNESS_ZONE};
 use crate::log::FAULT;
@@ -21,9 +20,6 @@ use std::time::Duration;
 const DISCOVERY_DELAY: Duration = Duration::from_secs(2);
 /// The time allowed for the layout to stabilize once the faults are healed.
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(10);
-
-/// If a replacement takes longer than this, the operator checks whether the missing blocks of failed writes are blocking it.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// All roles and parameters of a layout. Staging all of them overrides what a failed command has left staged.
 #[derive(Clone, Debug)]
@@ -201,15 +197,10 @@ pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
 }
 
 /// Replaces the destroyed zone, if there is one, and waits until the layout is stable. On timeout, returns the last reason why it was not stable.
-pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), String> {
-    let world = monitor.world();
+pub(super) async fn finish(world: &World, knobs: &ShareKnobs) -> Result<(), String> {
     let start = world.log.now();
     loop {
-        // The missing blocks of failed writes stall a replacement, because the new node cannot tell that no object needs them. It waits until their
-        // references expire or the dead node is skipped.
-        let may_skip = world.log.now() > start + REPLACEMENT_TIMEOUT
-            && !monitor.lost_blocks_of_failed_writes().is_empty();
-        match step_to_stable(monitor, knobs, may_skip).await {
+        match step_to_stable(world, knobs).await {
             Err(_) if world.log.now() < start + LAYOUT_TIMEOUT => {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -218,8 +209,7 @@ pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), 
     }
 }
 
-async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> Result<(), String> {
-    let world = monitor.world();
+async fn step_to_stable(world: &World, knobs: &ShareKnobs) -> Result<(), String> {
     let daemon = world.running_gateway(0).ok_or("the first gateway is down")?;
     let active = current(&daemon).await?;
     let mut desired = DesiredLayout::of(world, active.newest());
@@ -235,18 +225,13 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
     }
     let needs_skip = |host: HostId| {
         let id = world.id(host);
-        let was_member = active.old.as_ref().is_some_and(|old| old.roles.contains_key(&id));
-        let is_skippable = active.current.roles.contains_key(&id) || (may_skip && was_member);
-        world.is_gone(host) && is_skippable && !active.skipped.contains(&id)
+        world.is_gone(host) && active.current.roles.contains_key(&id) && !active.skipped.contains(&id)
     };
     // Skip destroyed nodes in an earlier layout change that still includes them, because the replacement is queued behind it. The replacement itself
-    // must finish without a skip, unless `may_skip` is set.
+    // must finish without a skip.
     if world.storage_hosts().any(needs_skip) {
-        let skipped = skip_dead(&daemon, active.current.version, may_skip).await?;
+        let skipped = skip_dead(&daemon, active.current.version, false).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
-        if may_skip {
-            monitor.ctx.tally("shares: skips because of a failed write");
-        }
     }
     Err(format!(
         "version {} is {:?}, and {} are queued",

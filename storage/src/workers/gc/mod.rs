@@ -26,4 +26,5 @@ pub mod tombstones;
 mod version_liveness;
 
 pub(crate) use references::read_page;
-pub(crate) use version_liveness::{merge_copies, write_merge};
+pub(crate) use retained_versions::liveness_of_all;
+pub(crate) use version_liveness::{Liveness, Subject, merge_copies, write_merge};

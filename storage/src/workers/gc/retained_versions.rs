@@ -26,7 +26,7 @@ const PARALLEL: usize = 16;
 const MAX_ATTEMPTS: usize = 4;
 
 /// Returns the liveness of each replaced or deleted version, in order, and the last error.
-pub(super) async fn liveness_of_all(
+pub(crate) async fn liveness_of_all(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {

@@ -36,14 +36,14 @@ const PARALLEL: usize = 16;
 
 /// A version to check: the ID that its block references carry, and the object or part whose row decides whether it is live.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Subject {
-    pub(super) version: VersionId,
-    pub(super) owner: BlockOwner,
+pub(crate) struct Subject {
+    pub(crate) version: VersionId,
+    pub(crate) owner: BlockOwner,
 }
 
 /// The state of a version that some node saw replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Liveness {
+pub(crate) enum Liveness {
     /// It is the current version.
     Live,
     /// It can never become current again.

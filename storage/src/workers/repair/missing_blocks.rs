@@ -5,12 +5,14 @@
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::stored::Stored;
-use crate::tables::{Overlay, Tables, TablesError, key, try_scan};
+use crate::tables::{TablesError, key, try_scan};
+use crate::workers::WorkerError;
+use crate::workers::gc::{Liveness, Subject, liveness_of_all};
 use crate::workers::support::pull::{self, Source};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
-use hayloft_common::schema::TableId;
+use hayloft_common::schema::{BlockRefRow, TableId};
 use hayloft_proto_rpc::message::sync::HaveBlocks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +21,8 @@ use std::sync::Arc;
 const MAX_VISITED: usize = 20_000;
 /// The most blocks in one request.
 const MAX_QUERY_BLOCKS: usize = 4096;
+/// A block with the references of more versions counts as needed, because each takes a quorum read.
+const MAX_CHECKED_VERSIONS: usize = 64;
 
 /// Missing blocks among some references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,7 +69,7 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
 ///
 /// If a replica does not answer, it may have the blocks, so the result is empty. There are two exceptions:
 /// - A replica that the operator has skipped in the layout change is not asked.
-/// - If the replica's role was removed, blocks whose loss the operator has acknowledged still count as lost.
+/// - If the replica's role was removed, blocks that no object needs still count as lost.
 pub async fn lost(
     node: &Arc<Node>,
     layout: &ActiveLayout,
@@ -82,6 +86,7 @@ pub async fn lost(
     let sets = layout.write_sets(partition).unwrap_or_default();
     let is_candidate = |id: &NodeId| *id != node.id && !layout.skipped.contains(id);
     let holders: BTreeSet<NodeId> = sets.into_iter().flatten().filter(is_candidate).collect();
+    let mut has_all_answers = true;
     for peer in holders {
         let source = Source { peer, epoch: layout.epoch };
         let candidates: Vec<Hash> = lost.keys().copied().collect();
@@ -91,8 +96,7 @@ pub async fn lost(
                 if layout.newest().roles.contains_key(&peer) {
                     return BTreeSet::new();
                 }
-                let purged = acknowledged_losses(node, layout, candidates.clone()).await;
-                lost.retain(|block, _| purged.contains(block));
+                has_all_answers = false;
                 break;
             };
             if response.have.len() != chunk.len() {
@@ -104,17 +108,36 @@ pub async fn lost(
         }
         lost.retain(|_, known| *known != Share::Whole);
     }
-    lost.into_keys().collect()
+    let mut found = BTreeSet::new();
+    for block in lost.into_keys() {
+        if has_all_answers || is_unneeded(node, block).await.unwrap_or(false) {
+            found.insert(block);
+        }
+    }
+    found
 }
 
-async fn acknowledged_losses(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
-    let tables = Tables::new(layout.current.bits);
-    let read = pull::read_blocking(node, move |node| {
+/// Whether each live reference to the block has an acknowledged loss, or belongs to a version that was deleted or never committed.
+///
+/// Garbage collection cannot be left to remove the references of a failed upload, because it waits for the replica that does not answer.
+async fn is_unneeded(node: &Arc<Node>, block: Hash) -> Result<bool, WorkerError> {
+    let tables = node.rows.plane()?.tables;
+    let subjects = pull::read_blocking(node, move |node| {
+        let (range, mut subjects) = (tables.rows_between(block.as_bytes(), &[], None), Vec::new());
         let view = node.rows.engine.snapshot();
-        let overlay = Overlay::new(&*view);
-        let is_block_loss_acknowledged =
-            |block: &Hash| tables.is_block_loss_acknowledged(&overlay, block).unwrap_or(false);
-        Ok(blocks.into_iter().filter(is_block_loss_acknowledged).collect::<BTreeSet<_>>())
+        try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
+            let row: BlockRefRow = Stored::parse(TableId::BlockRef, key, value)?.decode_short(key)?;
+            if !row.deleted && !row.is_loss_acknowledged() {
+                subjects.push(Subject { version: row.version, owner: row.owner });
+            }
+            Ok(if subjects.len() > MAX_CHECKED_VERSIONS { Step::Stop } else { Step::Next })
+        })?;
+        Ok(subjects)
     });
-    read.await.unwrap_or_default()
+    let subjects = subjects.await?;
+    if subjects.len() > MAX_CHECKED_VERSIONS {
+        return Ok(false);
+    }
+    let (states, _) = liveness_of_all(node, &subjects).await?;
+    Ok(states.iter().all(|state| *state == Liveness::Dead))
 }
