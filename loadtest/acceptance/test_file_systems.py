@@ -284,7 +284,9 @@ def test_blocks_on_a_device_that_fails_below_btrfs_do_not_count_as_damaged(lab: 
     run("losetup", "-c", device)
     for file in disk.glob("data/[bs]*/**/*.*"):
         run("dd", f"if={file}", "iflag=nocache", "count=0", "status=none")
-    with pytest.raises(ClientError) as failure:
-        store.s3.get_object(Bucket="photos", Key=next(iter(store.objects)))
-    # A purge needs what 500 would mean: that every node has found its copy damaged.
-    assert failure.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+    for _ in range(20):
+        with pytest.raises(ClientError) as failure:
+            store.s3.get_object(Bucket="photos", Key=next(iter(store.objects)))
+        # A purge needs what 500 would mean: that every node has found its copy damaged.
+        assert failure.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+    wait_for(lambda: "consecutive read errors" in " ".join(store.server.run("disk", "list").split()), 60)

@@ -179,6 +179,42 @@ async fn a_bad_sector_costs_only_its_blocks_and_is_counted_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_stores_new_blocks_after_a_restart_wherever_a_segment_has_a_bad_sector() {
+    for fifth in 0..=5 {
+        let disks = [MemoryDisk::new("old")];
+        let mut single = SingleNode::start(&disks, 1).await;
+        (single.machine.blocks.pack_below, single.machine.blocks.segment_size) = (1 << 20, 1 << 20);
+        single.crash(0).await;
+        for seed in 0..BLOCKS {
+            assert!(put(single.node(), seed).await);
+        }
+        sleep(MINUTE).await;
+        let last = disks[0].files().into_iter().filter(|path| path.starts_with("segments/")).max().unwrap();
+        let len = disks[0].contents(&last).unwrap().len() as u64;
+        assert!(disks[0].fail_sector(&last, (len - 1) * fifth / 5));
+        single.crash(1).await;
+        assert!(put(single.node(), 100).await && read(single.node(), 100).await, "{fifth}");
+        assert_eq!(single.node().blocks.store.stats().await.unwrap()[0].health, Health::Healthy);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_bad_sector_makes_an_unreadable_block_lost() {
+    let (single, [old, _]) = filled().await;
+    let is_lost = async |seed| {
+        let block = block(seed, len_of(seed)).0;
+        single.background().check_blocks(&[block]).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        let errors = single.background().block_work.resync_errors(100);
+        errors.into_iter().find(|(failed, _)| *failed == block).unwrap().1.lost
+    };
+    scratch(&single, &old, 31).await;
+    assert!(is_lost(31).await);
+    old.fail_reads(true);
+    assert!(!is_lost(20).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rebuilt_index_has_the_blocks_behind_a_bad_sector() {
     let disks = [MemoryDisk::new("old")];
     let mut single = SingleNode::start(&disks, 1).await;

@@ -1,10 +1,10 @@
 //! Counts a disk's errors, and tells a bad sector from a disk that no longer reads.
 
+use super::Location;
 use super::disk_health::Event;
-use super::format::{HEADER, TMP, plain_path, segment_path};
+use super::format::{HEADER, record_position, segment_path};
 use super::marker::MARKER;
 use super::volume::Volume;
-use super::{DiskAddress, Location};
 use crate::disk::Access;
 use hayloft_common::hash::Hash;
 use hayloft_common::process::is_shortage;
@@ -60,20 +60,17 @@ impl Volume {
     /// Whether a block's file opens but its record cannot be read, both before and after the device has proved to work. A disk that is
     /// failing or was briefly away must not pass, because an operator may purge a block that no node can read.
     pub(super) fn has_bad_sector(&self, hash: &Hash, location: &Location) -> bool {
-        let (path, offset) = match location.place {
-            DiskAddress::Plain => (plain_path(hash).1, 0),
-            DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
-        };
+        let (path, offset) = record_position(hash, location.place);
         let fails = || {
             let Ok(file) = self.disk.open(&path, Access::Read) else { return false };
             file.read_range(offset, HEADER + location.len as usize).is_err_and(|error| !is_shortage(&error))
         };
-        fails() && self.write_and_read_back(hash).is_ok() && fails()
+        fails() && self.write_and_read_back().is_ok() && fails()
     }
 
     /// Reading a small file proves nothing, because btrfs keeps its contents in cached metadata.
-    fn write_and_read_back(&self, hash: &Hash) -> io::Result<()> {
-        let (path, bytes) = (format!("{TMP}/probe-{hash}"), [0xa5; PROBE_BYTES]);
+    fn write_and_read_back(&self) -> io::Result<()> {
+        let (path, bytes) = (self.plain.temporary_path(), [0xa5; PROBE_BYTES]);
         let result = self.disk.create_filled(&path, &[&bytes], true).and_then(|file| {
             file.sync()?;
             file.evict(0..PROBE_BYTES as u64);
@@ -82,16 +79,21 @@ impl Volume {
         result.and(self.disk.remove(&path))
     }
 
-    /// Whether the marker or the start of some segment can be read from the device.
+    /// Whether the device returns the start of some segment, or else a new file. A disk that has no space for one is judged by its marker.
     fn reads_elsewhere(&self) -> bool {
         let segments: Vec<u32> = self.usage.lock().segments().into_keys().collect();
-        let spread = segments.iter().step_by(segments.len().div_ceil(PROBED_SEGMENTS).max(1));
-        spread.map(|segment| segment_path(*segment)).chain([MARKER.to_owned()]).any(|path| {
-            let read = self.disk.open(&path, Access::Read).and_then(|file| {
+        let mut spread = segments.iter().step_by(segments.len().div_ceil(PROBED_SEGMENTS).max(1));
+        let is_readable = |path: &str| {
+            let read = self.disk.open(path, Access::Read).and_then(|file| {
                 file.evict(0..PLACE_BYTES);
                 file.read_range(0, HEADER)
             });
             read.is_ok()
-        })
+        };
+        spread.any(|segment| is_readable(&segment_path(*segment)))
+            || match self.write_and_read_back().map_err(|error| error.kind()) {
+                Err(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => is_readable(MARKER),
+                probe => probe.is_ok(),
+            }
     }
 }

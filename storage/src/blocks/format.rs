@@ -275,6 +275,14 @@ pub fn plain_path(hash: &Hash) -> (String, String) {
     (dir, path)
 }
 
+/// The path of the file that has a block's record, and the record's offset in it.
+pub fn record_position(hash: &Hash, place: DiskAddress) -> (String, u64) {
+    match place {
+        DiskAddress::Plain => (plain_path(hash).1, 0),
+        DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
+    }
+}
+
 /// The hash in a large block's file name (without its directory).
 pub fn plain_hash(name: &str) -> Option<Hash> {
     name.strip_suffix(".blk")?.parse().ok()

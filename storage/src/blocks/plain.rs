@@ -36,6 +36,11 @@ pub(super) struct PlainWriter {
 }
 
 impl PlainWriter {
+    /// An unused path among the temporary files.
+    pub(super) fn temporary_path(&self) -> String {
+        format!("{TMP}/{}", self.next_tmp.fetch_add(1, Ordering::Relaxed))
+    }
+
     /// Writes a block; when it returns the block is durable (unless `fsync` is off). Blocks its thread.
     pub(super) fn write(
         &self,
@@ -45,7 +50,7 @@ impl PlainWriter {
         payload: &[u8],
         options: WriteOptions,
     ) -> Result<Location, WriteError> {
-        let tmp = format!("{TMP}/{}", self.next_tmp.fetch_add(1, Ordering::Relaxed));
+        let tmp = self.temporary_path();
         let (dir, path) = plain_path(&hash);
         let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();
         let written = disk

@@ -6,8 +6,8 @@ use super::disk_health::{Event, Faults, Health, Monitor, record_event};
 use super::disk_reserve::DiskReserve;
 use super::error::BlockError;
 use super::format::{
-    BLOCKS, HEADER, RecordHeader, RecordKind, SEGMENTS, TMP, check_record, plain_path, record_size,
-    segment_path,
+    BLOCKS, HEADER, RecordHeader, RecordKind, SEGMENTS, TMP, check_record, plain_path, record_position,
+    record_size, segment_path,
 };
 use super::index::{DiskAddress, DiskId, Location};
 use super::marker::{self, MarkerFault, log_corrupt_marker};
@@ -86,7 +86,7 @@ pub(super) struct Volume {
     pub(super) batches_at_last_preallocation: AtomicU64,
     /// Whether a preallocation is running.
     pub(super) is_preallocating: AtomicBool,
-    plain: PlainWriter,
+    pub(super) plain: PlainWriter,
     pub(super) corrupt: AtomicU64,
     /// Permits for reads, for writes of large blocks, and for queued bytes. The blocking task holds them, not its caller, because
     /// cancelling the caller does not free a thread that is stuck in disk I/O.
@@ -381,14 +381,12 @@ impl Volume {
                 Err(BlockError::Missing { hash: *hash, disk: self.name.clone() })
             }
             Err(error) => {
-                match location.place {
-                    DiskAddress::Plain => self.read_failed(&plain_path(hash).1, 0, &error),
-                    DiskAddress::Packed { segment, offset } => {
-                        // The handle may be from before the disk was mounted again.
-                        self.segments.lock().pop(&segment);
-                        self.read_failed(&segment_path(segment), offset.into(), &error);
-                    }
+                if let DiskAddress::Packed { segment, .. } = location.place {
+                    // The handle may be from before the disk was mounted again.
+                    self.segments.lock().pop(&segment);
                 }
+                let (path, offset) = record_position(hash, location.place);
+                self.read_failed(&path, offset, &error);
                 Err(BlockError::io(&self.name, "read", &error))
             }
         }
@@ -400,10 +398,7 @@ impl Volume {
         hash: &Hash,
         location: &Location,
     ) -> Result<Option<(String, u64, RecordHeader)>, BlockError> {
-        let (path, record_offset) = match location.place {
-            DiskAddress::Plain => (plain_path(hash).1, 0),
-            DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
-        };
+        let (path, record_offset) = record_position(hash, location.place);
         let Some(name) = self.disk.file_name(&path) else { return Ok(None) };
         let file = match location.place {
             DiskAddress::Plain => self.disk.open(&path, Access::Read),

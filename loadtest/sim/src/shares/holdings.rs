@@ -1,6 +1,5 @@
 //! Reads a node's share of a block (a full copy, a fragment or nothing) directly from its metadata and disks, even if the node is down.
 
-use crate::inspect::rows_of;
 use crate::net::HostId;
 use crate::world::World;
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use hayloft_common::id::VersionId;
 use hayloft_common::layout::{Layout, Share};
 use hayloft_common::schema::{BlockRefRow, StorageClass, TableId};
 use hayloft_loadtest_core::check::Holder;
-use hayloft_storage::blocks::format::{HEADER, check_record, plain_path, segment_path};
+use hayloft_storage::blocks::format::{HEADER, check_record, record_position};
 use hayloft_storage::blocks::{DiskAddress, Location, MARKER};
 use hayloft_storage::disk::{Access, Disk as _, MemoryDisk};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step, View};
@@ -56,34 +55,9 @@ pub(crate) fn stored_share(
     Ok(location(view, block)?.map_or(Share::Nothing, |location| stored(world, host, block, &location).0))
 }
 
-/// The blocks that running nodes have live references to, but cannot rebuild from what they hold together.
-pub(super) fn unrecoverable(world: &World) -> anyhow::Result<BTreeSet<Hash>> {
-    let running = world.storage_hosts().filter_map(|host| Some((host, world.node(host)?)));
-    let views: Vec<_> = running.map(|(host, node)| (host, node.rows.engine.snapshot())).collect();
-    let mut found = BTreeSet::new();
-    for (_, view) in &views {
-        for (key, value) in rows_of(&**view, TableId::BlockRef)? {
-            let row = reference(&key, &value)?;
-            let shares = views.iter().map(|(host, view)| stored_share(world, *host, &**view, &row.block));
-            if !row.deleted && !Share::can_rebuild(&shares.collect::<anyhow::Result<Vec<_>>>()?) {
-                found.insert(row.block);
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// The file and the offset of a block's record.
-pub(super) fn record_path_and_offset(block: &Hash, location: &Location) -> (String, u64) {
-    match location.place {
-        DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
-        DiskAddress::Plain => (plain_path(block).1, 0),
-    }
-}
-
 /// The payload of a record. `None` if this disk has no intact record at that location.
 pub(super) fn read_record(disk: &MemoryDisk, block: &Hash, location: &Location) -> io::Result<Option<Bytes>> {
-    let (path, offset) = record_path_and_offset(block, location);
+    let (path, offset) = record_position(block, location.place);
     let file = match disk.open(&path, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,

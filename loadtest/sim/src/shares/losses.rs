@@ -1,7 +1,7 @@
 //! Injects the single data loss of a `--shares` round: it either destroys a whole zone, or damages the data of one node.
 
 use super::client::Client;
-use super::holdings::{location, read_record, record_path_and_offset};
+use super::holdings::{location, read_record};
 use super::monitor::{Event, Monitor};
 use super::operator;
 use super::races::TRIM_TIMEOUT;
@@ -11,7 +11,7 @@ use crate::log::FAULT;
 use crate::net::HostId;
 use crate::world::{HostStatus, World};
 use hayloft_common::hash::Hash;
-use hayloft_storage::blocks::format::HEADER;
+use hayloft_storage::blocks::format::{HEADER, record_position};
 use hayloft_storage::meta::format::UNTRUSTED_KEY;
 use hayloft_storage::meta::{Batch, Direction, Engine as _, KeyRange, MetaError, Space, Step, View};
 use rand::rngs::StdRng;
@@ -159,7 +159,7 @@ fn restore(world: &World, host: HostId, snapshot: &dyn View) -> Result<(), MetaE
 fn bit_rot(world: &World, random: &mut StdRng, host: HostId, block: &Hash) -> bool {
     let Some(view) = world.metadata_view(host) else { return false };
     let Ok(Some(location)) = location(&*view, block) else { return false };
-    let (path, offset) = record_path_and_offset(block, &location);
+    let (path, offset) = record_position(block, location.place);
     world.disks(host).into_iter().any(|disk| {
         let Ok(Some(stored)) = read_record(&disk, block, &location) else { return false };
         let byte = offset + (HEADER + random.random_range(0..stored.len())) as u64;

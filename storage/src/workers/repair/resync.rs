@@ -331,7 +331,17 @@ impl Resync {
                 discard_copy(background, block, &location, &error).await?;
                 Ok(false)
             }
-            Err(BlockError::Io { .. }) => self.fetch(background, block, Some(location), None, report).await,
+            Err(error @ BlockError::Io { .. }) => {
+                match self.fetch(background, block, Some(location), None, report).await {
+                    // After other errors, such as a denied permission, the local copy may be intact, so the block is not lost.
+                    Err(WorkerError::NoIntactReplica)
+                        if !node.blocks.store.has_bad_sector(block, location).await? =>
+                    {
+                        Err(error.into())
+                    }
+                    fetched => fetched,
+                }
+            }
             Err(error) => Err(error.into()),
         }
     }
