@@ -3,9 +3,12 @@
 use crate::support::{TestCluster, keys, object, object_of, owner, reference, retry, version};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
+use hayloft_storage::blocks::format::record_position;
 use hayloft_storage::meta::{Batch, Space};
 use hayloft_storage::workers::repair::verify;
 use std::collections::BTreeMap;
+
+const LOST: &str = "block without a good copy on any node";
 
 /// The problems and the pending findings of all nodes, without the lengths of their queues.
 async fn findings(cluster: &TestCluster) -> BTreeMap<String, u64> {
@@ -84,7 +87,6 @@ async fn nodes_that_hold_different_partitions_find_every_inconsistency() {
 
 #[tokio::test]
 async fn a_block_that_exists_nowhere_is_lost_only_while_an_object_needs_it() {
-    const LOST: &str = "block without a good copy on any node";
     let cluster = TestCluster::with_three_members(3, 3).await;
     cluster.until_stable(1).await;
     let hash = Hash::of(b"never stored");
@@ -104,4 +106,37 @@ async fn a_block_that_exists_nowhere_is_lost_only_while_an_object_needs_it() {
 
     cluster.put(&[object("key", 20, version(2), Vec::new())]).await;
     assert_eq!(findings(&cluster).await.get(LOST), None, "the object was overwritten");
+}
+
+#[tokio::test]
+async fn a_block_with_a_bad_sector_in_every_copy_is_lost_until_it_is_uploaded_again() {
+    // Longer than a sector, so that the second upload is not appended to the bad one.
+    let contents: Vec<u8> = (0..=u8::MAX).flat_map(|n| Hash::of(&[n]).0).collect();
+    for copies in [1, 3] {
+        let cluster = TestCluster::with_three_members(3, copies).await;
+        cluster.until_stable(1).await;
+        let upload = async |id| {
+            let blocks = cluster.put_blocks(version(id), &owner("key"), &[&contents]).await;
+            cluster.put(&[object("key", id.into(), version(id), blocks)]).await;
+            cluster.until_converged().await;
+        };
+        upload(1).await;
+        let (hash, mut holders) = (Hash::of(&contents), Vec::new());
+        for (machine, disk) in cluster.machines.iter().zip(&cluster.disks) {
+            if let Some(location) = machine.node().blocks.locate(hash).await.unwrap() {
+                let (path, offset) = record_position(&hash, location.place);
+                assert!(disk.fail_sector(&path, offset));
+                holders.push(machine.background());
+            }
+        }
+        for holder in holders {
+            holder.check_blocks(&[hash]).await.unwrap();
+            retry("the holder has searched for the block", async || holder.block_work.lost().contains(&hash))
+                .await;
+        }
+        assert!(findings(&cluster).await.contains_key(LOST), "{copies}");
+
+        upload(2).await;
+        retry("the loss has ended", async || !findings(&cluster).await.contains_key(LOST)).await;
+    }
 }

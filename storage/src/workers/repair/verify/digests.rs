@@ -8,7 +8,7 @@ use crate::workers::WorkerError;
 use crate::workers::repair::copy_digest;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
-use hayloft_common::layout::Partition;
+use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::{BlockOwner, ManifestRow, Row, TableId};
 use hayloft_proto_rpc::message::sync::{ReferenceSums, SumReferences};
 use hayloft_proto_rpc::transport::body::Body;
@@ -23,6 +23,8 @@ pub(super) struct Digests {
     copies: Digest,
     /// The blocks that the cluster's objects list, minus its live references. `None` if this node must look up each reference instead.
     references: Option<Digest>,
+    /// Indexed blocks that cannot be read. The digest of copies counts them as present.
+    unreadable: BTreeSet<Hash>,
 }
 
 impl Digests {
@@ -31,15 +33,22 @@ impl Digests {
         node: &Arc<Node>,
         held: &[Partition],
         checked: usize,
+        unreadable: BTreeSet<Hash>,
     ) -> Result<Self, WorkerError> {
         let all = node.control.cluster.layout().current.partitions();
         let references = if checked * LOOKUP_COST >= all { references(node, all).await } else { None };
-        Ok(Self { copies: copy_digest::compute(node, held, |_, _, _| true).await?, references })
+        Ok(Self { copies: copy_digest::compute(node, held, |_, _, _| true).await?, references, unreadable })
     }
 
     /// Whether this node holds exactly the share of the block that its references require.
     pub(super) fn confirms_block(&self, block: &Hash) -> bool {
-        self.copies.is_matched(&block.0)
+        self.copies.is_matched(&block.0) && !self.unreadable.contains(block)
+    }
+
+    /// The share of the block that this node can read.
+    pub(super) async fn held(&self, node: &Node, block: Hash) -> Result<Share, WorkerError> {
+        let location = node.blocks.locate(block).await?;
+        Ok(node.blocks.held(location.filter(|_| !self.unreadable.contains(&block))))
     }
 
     /// Whether the version's live references are exactly its blocks.

@@ -1,7 +1,7 @@
 //! The local checks of blocks: compares the index with the references and the disks, and counts queued work.
 
 use super::digests::Digests;
-use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem, SegmentUsage};
+use crate::blocks::{BlockError, DiskAddress, Location, ScanDepth, ScanItem, SegmentUsage};
 use crate::data_disks::{COPY_SPACES, decode_copy};
 use crate::meta::{KeyRange, Space};
 use crate::node::{Node, copy_at};
@@ -13,7 +13,7 @@ use crate::workers::state::findings::{StepFindings, UNREFERENCED_BLOCK};
 use crate::workers::support::block_copies::verify_all;
 use crate::workers::{Background, WorkerError};
 use hayloft_common::hash::Hash;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Index entries read at once.
@@ -49,6 +49,19 @@ pub(super) async fn discard_absent(background: &Arc<Background>) -> Result<(), W
         }
     }
     Ok(())
+}
+
+/// The lost blocks whose copy is still in the index, as it is after a bad sector. Each is read again, because it may have been uploaded since.
+pub(super) async fn unreadable(background: &Background) -> Result<BTreeSet<Hash>, WorkerError> {
+    let (blocks, mut unreadable) = (&background.node.blocks, BTreeSet::new());
+    for block in background.block_work.lost() {
+        if let Some(location) = blocks.locate(block).await?
+            && matches!(blocks.store.get(&block, &location).await, Err(BlockError::Io { .. }))
+        {
+            unreadable.insert(block);
+        }
+    }
+    Ok(unreadable)
 }
 
 /// The node must have caught up. Until then, the absence of problems proves little.

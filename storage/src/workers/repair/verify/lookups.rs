@@ -121,7 +121,7 @@ async fn evaluate(
                 .extend((!is_referenced).then(|| ("manifest without reference", what(), Verdict::Problem)));
         }
         Claim::Reference(reference) => {
-            mismatches.extend(reference_has_block(node, &reference, lost).await?);
+            mismatches.extend(reference_has_block(node, &reference, digests, lost).await?);
             if is_primary && !digests.confirms_version(reference.version) {
                 mismatches.extend(reference_has_version(node, &reference).await?);
             }
@@ -265,10 +265,11 @@ fn describe_object(owner: &BlockOwner, blocks_id: VersionId) -> String {
 async fn reference_has_block(
     node: &Arc<Node>,
     reference: &BlockRefRow,
+    digests: &Digests,
     lost: &BTreeSet<Hash>,
 ) -> Result<Problem, WorkerError> {
     let block = reference.block;
-    let held = node.blocks.held(node.blocks.locate(block).await?);
+    let held = digests.held(node, block).await?;
     // An acknowledged loss is reported by the node that checks the shares across replicas.
     if held == Share::Whole || reference.is_loss_acknowledged() {
         return Ok(None);

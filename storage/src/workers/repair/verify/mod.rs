@@ -89,7 +89,8 @@ impl Verify {
             .iter()
             .filter(|p| runs_all_checks || lookups::is_primary_verifier(node, **p))
             .count();
-        let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
+        let unreadable = disks::unreadable(background).await?;
+        let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked, unreadable).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
         Ok(digests)
     }

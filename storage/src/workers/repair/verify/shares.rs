@@ -61,13 +61,13 @@ pub(super) async fn check(
     let mut references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
     if !has_shares {
         references.retain(|reference| !digests.confirms_block(&reference.block));
-        let located =
-            try_join_all(references.iter().map(|reference| node.blocks.locate(reference.block))).await?;
-        let lacking =
-            references.into_iter().zip(located).filter(|(_, at)| node.blocks.held(*at) != Share::Whole);
+        let held =
+            try_join_all(references.iter().map(|reference| digests.held(node, reference.block))).await?;
+        let lacking = references.into_iter().zip(held).filter(|(_, held)| *held != Share::Whole);
         references = lacking.map(|(reference, _)| reference).collect();
     }
-    let first_survey: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
+    let first_survey: Vec<_> =
+        survey(node, partition, &references, digests, found).await?.findings().collect();
     // An upload in progress can have references whose blocks are not stored yet. To avoid false positives, keep only the committed
     // versions, and query the replicas again for their blocks.
     let mut suspects = Vec::new();
@@ -78,7 +78,7 @@ pub(super) async fn check(
             suspects.push(*reference);
         }
     }
-    let second_survey = survey(node, partition, &suspects, found).await?;
+    let second_survey = survey(node, partition, &suspects, digests, found).await?;
     for (reference, finding) in suspects.into_iter().zip(second_survey.findings()) {
         match finding {
             Some(LOST_BLOCK | NEEDS_UNREACHABLE_NODE) if reference.is_loss_acknowledged() => {
@@ -96,6 +96,7 @@ async fn survey(
     node: &Arc<Node>,
     partition: Partition,
     references: &[&BlockRefRow],
+    digests: &Digests,
     found: &mut StepFindings,
 ) -> Result<Survey, WorkerError> {
     let (mut all, mut has_all_members) = (vec![Vec::new(); references.len()], true);
@@ -105,7 +106,7 @@ async fn survey(
     let (cluster, layout) = (&node.control.cluster, node.control.cluster.layout());
     let blocks: Vec<Hash> = references.iter().map(|reference| reference.block).collect();
     for (shares, block) in all.iter_mut().zip(&blocks) {
-        shares.push(node.blocks.held(node.blocks.locate(*block).await?));
+        shares.push(digests.held(node, *block).await?);
     }
     let members = layout.write_sets(partition).unwrap_or_default().into_iter().flatten();
     let peers: BTreeSet<NodeId> =
