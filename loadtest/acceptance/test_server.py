@@ -6,6 +6,7 @@ import pathlib
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import urllib.error
 import urllib.request
@@ -316,6 +317,14 @@ def test_one_directory_grows_to_three_homes(new_server: NewServer, tmp_path: pat
     lyon.stop()
     lyon.start(HAYLOFT_JOIN_TOKEN=json.loads(paris.run("--json", "invite", "lyon", "--gateway"))["token"]).ready()
     lyon.client().put_object(Bucket="photos", Key="b")
+
+
+@pytest.mark.parametrize("option", ["--address", "--admin-port", "--metrics-port", "--rpc-port"])
+def test_a_port_in_use_is_reported_with_the_option_that_set_it(new_server: NewServer, option: str) -> None:
+    server = new_server()
+    port = int(server.options[server.options.index(option) + 1].split(":")[-1])
+    with socket.create_server(("127.0.0.1", port)):
+        assert f"choose another with {option}" in server.fails(**KEY)
 
 
 def test_a_copy_of_a_running_node_is_reported(new_server: NewServer) -> None:

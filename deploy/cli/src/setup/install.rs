@@ -116,7 +116,7 @@ impl<'a> Installer<'a> {
         }
         let sets_up_gateway = daemons.gateway && gateway.config.is_none();
         if sets_up_gateway {
-            listeners.extend([(ports.s3, "--s3-port"), (ports.admin, "--admin-port")]);
+            listeners.extend([(ports.s3, self.options.s3_port_option), (ports.admin, "--admin-port")]);
             if files::exists(&paths.admin_token())? {
                 read_secret_file(&paths.admin_token(), false)?;
             }

@@ -51,6 +51,9 @@ pub(super) struct MachineOptions {
     /// Port of the gateway's S3 API [default: 3900, or a free one with --instance]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub(super) s3_port: Option<u16>,
+    /// What advice calls the option above, because `hayloft server` has another name for it.
+    #[arg(skip = "--s3-port")]
+    pub(super) s3_port_option: &'static str,
     /// Port of the gateway's admin API, on 127.0.0.1 [default: 3903, or a free one with --instance]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub(super) admin_port: Option<u16>,

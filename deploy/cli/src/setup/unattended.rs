@@ -67,6 +67,7 @@ impl Settings {
             bind,
             rpc_port,
             s3_port: Some(s3_port),
+            s3_port_option: "--address",
             admin_port: Some(admin_port),
             metrics_port: Some(metrics_port),
         }
