@@ -32,20 +32,21 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
         for block in node.copies.keys().filter(|block| !referenced.contains(block)) {
             violations.push(format!("{name}: block {block} without a reference"));
         }
-        if node.spool_used > 0 {
+        // The block of an uncommitted version may have no readable copy. Its queued work and its bad copy stay until those versions are dropped.
+        let may_wait = |block: &Hash| {
+            let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
+            !uncommitted
+                && versions.peek().is_some()
+                && versions.all(|(_, version)| !live_versions.contains(version))
+        };
+        if node.spool_used > 0 && (node.copies.is_empty() || !node.copies.keys().all(may_wait)) {
             violations.push(format!("{name}: {} bytes in the spool", node.spool_used));
         }
         for block in &node.orphaned_files {
             violations.push(format!("{name}: a file of block {block} that the index does not know"));
         }
-        for block in &node.unchecked {
-            // A block of uncommitted versions may exist on no node. It stays queued until those versions are dropped.
-            let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
-            let is_uncommitted =
-                versions.peek().is_some() && versions.all(|(_, version)| !live_versions.contains(version));
-            if uncommitted || !is_uncommitted {
-                violations.push(format!("{name}: block {block} is still queued for a check"));
-            }
+        for block in node.unchecked.iter().filter(|block| !may_wait(block)) {
+            violations.push(format!("{name}: block {block} is still queued for a check"));
         }
         for (kind, number) in &node.queued {
             if uncommitted || kind != "CheckRef" {
@@ -76,5 +77,19 @@ mod tests {
         assert!(leaks(&view, true)[0].contains("without a reference"));
         row(&mut view.nodes[2], b"k", 1, false);
         assert!(leaks(&view, true)[1].contains("tombstone"));
+    }
+
+    #[test]
+    fn a_spool_may_hold_only_blocks_of_uncommitted_versions_until_they_expire() {
+        let mut view = cluster(3);
+        let (block, version) = (Hash::of(b"block"), VersionId::default());
+        view.nodes[0].spool_used = 1;
+        assert_eq!(leaks(&view, false).len(), 1);
+        view.nodes[0].references.insert((block, version));
+        view.nodes[0].copies.insert(block, None);
+        assert_eq!(leaks(&view, false), Vec::<String>::new());
+        assert!(leaks(&view, true)[1].contains("spool"));
+        view.nodes[1].live_versions.insert(version, BTreeSet::new());
+        assert!(leaks(&view, false)[0].contains("spool"));
     }
 }
