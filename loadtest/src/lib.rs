@@ -38,6 +38,3 @@ pub mod workload;
 pub use hayloft_loadtest_core::{check, history};
 #[cfg(feature = "sim")]
 pub use hayloft_loadtest_sim as sim;
-// The program sets it as its allocator.
-#[cfg(feature = "sim")]
-use tikv_jemallocator as _;

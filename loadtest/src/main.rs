@@ -9,11 +9,6 @@ use hayloft_loadtest::sim;
 use hayloft_loadtest::{bench, beside, chaos, coding, crash, feed, measure, race, scenario, wan};
 use std::process::ExitCode;
 
-/// The product's allocator, which also makes the simulator faster.
-#[cfg(feature = "sim")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 /// Rehearses a Hayloft cluster on an emulated network, and measures any S3 endpoint. The commands after `bench` are for developers.
 #[derive(Parser)]
 #[command(version)]

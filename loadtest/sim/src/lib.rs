@@ -103,3 +103,7 @@ pub use options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Wor
 pub use report::Report;
 pub use run::simulate;
 pub use scale::{ScaleArgs, run_scale};
+
+/// The product's allocator, which also makes the simulator faster. It is set here, because long runs leave the program's own crate unoptimised.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
