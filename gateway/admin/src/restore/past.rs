@@ -139,7 +139,8 @@ impl Admin {
             })
         };
         let keys = consent.map(unlock).transpose()?;
-        Ok(self.gateway.past(Points::choose(self.membership.cluster(), last_ms, pinned, keys).await))
+        let (cluster, clocks) = (self.membership.cluster(), self.membership.clocks());
+        Ok(self.gateway.past(Points::choose_with_clocks(cluster, last_ms, pinned, keys, &clocks).await))
     }
 
     /// The bucket that has this name or ID now.

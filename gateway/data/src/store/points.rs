@@ -28,7 +28,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::k2v::{ReadK2vIndex, ReadK2vIndexReply};
 use hayloft_proto::message::point::{AtPoint, NODE_BITS, PointCoverage, ReadPointCoverage, Trigger};
-use hayloft_proto::message::recovery::{ReadRecovery, RecoveryStatus};
+use hayloft_proto::message::recovery::{ReadRecovery, RecoveryPoint, RecoveryStatus};
 use hayloft_proto::message::table::{
     ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply,
 };
@@ -43,12 +43,16 @@ use std::time::Duration;
 const LIST_DEADLINE: Duration = Duration::from_secs(5);
 /// Points of different nodes within this time count as one.
 const SAME_TIME_MS: u64 = 60_000;
+/// The error with which a gateway measures a node's clock.
+const CLOCK_TOLERANCE_MS: u64 = 1000;
 
 /// The point that stands for one node.
 struct Chosen {
     node: NodeId,
     id: u64,
     taken_ms: u64,
+    /// The node's clock is behind, and it has no point that is certainly from before the requested time.
+    may_be_later: bool,
     /// The node takes points, and has run for less than an interval since a daily point replaced this one, if any has.
     is_recent_by_uptime: bool,
     interval_ms: u64,
@@ -108,6 +112,24 @@ impl Points {
         pinned: Option<&[u64]>,
         keys: Option<Keys>,
     ) -> Self {
+        Self::choose_with_clocks(cluster, last_ms, pinned, keys, &BTreeMap::new()).await
+    }
+
+    /// As [`Points::choose`], given how far each node's clock is ahead of the cluster's time, in milliseconds.
+    ///
+    /// A clock that is behind dates a point too early. If that point is from after `last_ms`, its newer rows would win the merge.
+    pub async fn choose_with_clocks(
+        cluster: &Arc<Cluster>,
+        last_ms: u64,
+        pinned: Option<&[u64]>,
+        keys: Option<Keys>,
+        clocks: &BTreeMap<NodeId, i64>,
+    ) -> Self {
+        let may_be_later = |node: NodeId, taken_ms: u64| {
+            let behind_ms = clocks.get(&node).map_or(0, |ahead_ms| ahead_ms.min(&0).unsigned_abs());
+            pinned.is_none()
+                && taken_ms.saturating_add(behind_ms.saturating_sub(CLOCK_TOLERANCE_MS)) > last_ms
+        };
         let (pool, layout) = (cluster.pool(), cluster.layout());
         // Nodes that have left the layout keep their points.
         let mut nodes: BTreeSet<NodeId> =
@@ -129,17 +151,19 @@ impl Points {
                 })
             });
             let is_preferred = |id| names_automatic || Trigger::of(id).is_none();
-            let Some((_, taken_ms, id)) =
-                eligible.map(|point| (is_preferred(point.id), point.taken_ms, point.id)).max()
-            else {
+            let rank = |point: &RecoveryPoint| {
+                (!may_be_later(node, point.taken_ms), is_preferred(point.id), point.taken_ms, point.id)
+            };
+            let Some((.., taken_ms, id)) = eligible.map(rank).max() else {
                 return Ok((status, None));
             };
             let coverage = cluster.request(node, &ReadPointCoverage { point: id }, CALL_DEADLINE).await?;
             let takes_points = status.is_enabled && !status.is_frozen && status.errors.is_empty();
             let is_recent_by_uptime =
                 takes_points && status.points.iter().any(|point| point.id == id && status.is_recent(point));
+            let (interval_ms, may_be_later) = (status.interval_ms, may_be_later(node, taken_ms));
             let chosen =
-                Chosen { node, id, taken_ms, is_recent_by_uptime, interval_ms: status.interval_ms, coverage };
+                Chosen { node, id, taken_ms, may_be_later, is_recent_by_uptime, interval_ms, coverage };
             Ok::<_, RpcError>((status, Some(chosen)))
         };
         let replies = join_all(nodes.iter().copied().zip(lists).map(ask)).await;
@@ -226,6 +250,7 @@ impl Points {
             newest.taken_ms.saturating_sub(newest.interval_ms.saturating_mul(2).max(SAME_TIME_MS))
         });
         points.retain(|point| point.taken_ms >= oldest_ms || point.is_recent_by_uptime);
+        points.sort_by_key(|point| point.may_be_later);
         points
     }
 
@@ -282,6 +307,10 @@ impl Points {
                 replies.push(result?);
                 if is_content {
                     self.findings.lock().used_ms.insert(point.taken_ms);
+                }
+                if point.may_be_later {
+                    let node = describe_node(&self.cluster, point.node);
+                    self.warn(format!("The clock of {node} is behind, so its point may have later changes, which are not undone."));
                 }
             }
         }

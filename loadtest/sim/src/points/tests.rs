@@ -126,7 +126,11 @@ async fn points_used(world: &World, at: &str) -> anyhow::Result<(usize, bool)> {
 
 /// Takes a point on node 0 alone, and returns its time.
 async fn take_point(world: &World) -> anyhow::Result<String> {
-    let (admin, query) = (AdminClient { world, gateway: 0 }, format!("node={}", world.id(0)));
+    take_point_on(world, 0).await
+}
+
+async fn take_point_on(world: &World, host: usize) -> anyhow::Result<String> {
+    let (admin, query) = (AdminClient { world, gateway: 0 }, format!("node={}", world.id(host)));
     let taken: PerNode<RecoveryPointInfo> =
         admin.call(Endpoint::CreateRecoveryPoint, query, Value::Null).await?;
     Ok(taken.success.into_values().next().unwrap().taken)
@@ -153,6 +157,23 @@ fn a_restore_to_the_time_of_a_clock_that_is_behind_warns() {
         world.set_clock(0, -(Duration::from_hours(1).as_micros() as i64));
         let at = take_point(world).await?;
         assert_eq!(points_used(world, &at).await?, (1, true));
+        Ok(())
+    };
+    run(None, |_| {}, test).unwrap();
+}
+
+#[test]
+fn a_clock_that_is_behind_brings_no_later_deletion_into_a_restore() {
+    let test = async |monitor: &Monitor, world: &World| {
+        world.set_clock(1, -((10 * SECOND).as_micros() as i64));
+        monitor.watch(INTERVAL).await?;
+        let at = take_point(world).await?;
+        assert!(monitor.ctx.delete("t", 0, KEY, false).await);
+        monitor.watch(5 * SECOND).await?;
+        assert!(take_point_on(world, 1).await? < at);
+        let (admin, query) = (AdminClient { world, gateway: 0 }, format!("bucket={BUCKET}&at={at}"));
+        let folder: PastFolder = admin.call(Endpoint::ReadRecoveryPoint, query, Value::Null).await?;
+        assert_eq!((folder.entries.len(), folder.warnings), (1, Vec::new()));
         Ok(())
     };
     run(None, |_| {}, test).unwrap();
