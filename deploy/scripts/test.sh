@@ -12,7 +12,7 @@
 #   deploy/scripts/test.sh release    the release tier, which is all of the following; takes hours
 #   deploy/scripts/test.sh long       the acceptance tests that build foreign SDKs or run for minutes
 #   deploy/scripts/test.sh simulator  500 new seeds of the simulator, optimised, and more of each workload
-#   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a nightly compiler
+#   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a C++ compiler
 #   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and publishes and runs the image and the guide; needs root, podman, runc and iptables
 #   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, podman, Go and micromamba
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
@@ -157,7 +157,7 @@ processes() {
 }
 
 # Runs the fuzz target $2, or each, for $1 seconds. Further arguments go to cargo-fuzz. An input that fails is saved in the crate's
-# fuzz/artifacts. AddressSanitizer is off, because the parsers are safe Rust.
+# fuzz/artifacts. AddressSanitizer is off, because the parsers are safe Rust, so no nightly compiler is needed.
 fuzz() {
     local crate file
     cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
@@ -166,7 +166,7 @@ fuzz() {
         crate=${file%%/*}
         # Fuzz with the versions of the dependencies that are shipped.
         cp Cargo.lock "$crate/fuzz/"
-        cargo +nightly fuzz run --sanitizer none --fuzz-dir "$crate/fuzz" --target-dir target/fuzz "${@:3}" "$(basename "$file" .rs)" \
+        cargo fuzz run --sanitizer none --fuzz-dir "$crate/fuzz" --target-dir target/fuzz "${@:3}" "$(basename "$file" .rs)" \
             -- -max_total_time="$1" -timeout=60 -len_control=0
     done
 }
