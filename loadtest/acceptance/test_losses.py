@@ -104,6 +104,16 @@ def test_one_invitation_replaces_a_friends_machine(homes: list[Server], keep_dis
     wait_for(lambda: is_healthy(paris))
 
 
+def test_a_replacement_keeps_the_zone_of_the_role(homes: list[Server]) -> None:
+    paris, lyon, _ = homes
+    paris.run("layout", "assign", "lyon", "--zone", "rhone")
+    paris.run("layout", "apply", "--version", str(ask(paris, "layout", "show")["version"] + 1))
+    paris.run("layout", "wait")
+    destroy(lyon)
+    eventually(lambda: paris.run("invite", "lyon", "--replace"))
+    assert ask(paris, "invite", "lyon", "--replace")["zone"] == "rhone"
+
+
 def test_the_status_says_what_blocks_a_replacement(homes: list[Server]) -> None:
     paris, lyon, _ = homes
     paris.run("layout", "assign", "nantes", "--capacity", "500M")

@@ -297,7 +297,9 @@ fn check_invitation_draft(
     let is_named = |node: &NodeId| request.replace && named().any(|member| member.id == *node);
     check_plan(draft.replaced_nodes.iter().all(is_named), "to replace other nodes")?;
     let member = named().next();
-    let zone = request.zone.as_ref().or(member.map(|member| &member.zone)).unwrap_or(&request.name);
+    // A replacement takes the zone of a role in the layout, which any gateway may change.
+    let inherited = member.map(|member| if request.replace { &draft.zone } else { &member.zone });
+    let zone = request.zone.as_ref().or(inherited).unwrap_or(&request.name);
     check_plan(draft.name == request.name && draft.zone == *zone, "another name or zone")?;
     check_plan(
         (draft.gateway, draft.bridge_only, draft.witness)

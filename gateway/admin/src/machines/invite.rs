@@ -190,7 +190,9 @@ impl Admin {
         let removed = roster.removed_members().filter(|member| replaced.contains(&member.id));
         let member = roster.members().chain(removed).find(|member| member.name == grant.name);
         if let Some(member) = member.filter(|_| request.zone.is_none()) {
-            grant.zone.clone_from(&member.zone);
+            // A role's zone can differ from the one that the machine joined with.
+            let role = replaced.iter().find_map(|node| facts.layout.newest().roles.get(node));
+            grant.zone.clone_from(role.map_or(&member.zone, |role| &role.zone));
         }
         let witness_warnings = check_witness(&roles, &grant)?;
         let registrar = choose_registrar(&facts, &gateway_machines(&roster), &request.addresses).ok_or_else(|| {
