@@ -327,6 +327,14 @@ def test_a_port_in_use_is_reported_with_the_option_that_set_it(new_server: NewSe
         assert f"choose another with {option}" in server.fails(**KEY)
 
 
+def test_a_restarted_server_is_not_ready_on_a_port_in_use(new_server: NewServer) -> None:
+    server = new_server()
+    server.start(**KEY).ready().stop()
+    with socket.create_server(("127.0.0.1", int(server.url.split(":")[-1]))):
+        log = server.fails(**KEY)
+    assert "choose another with --address" in log and "is ready" not in log, log
+
+
 def test_a_copy_of_a_running_node_is_reported(new_server: NewServer) -> None:
     paris = new_server()
     paris.start(**KEY, HAYLOFT_BUCKETS="photos", HAYLOFT_PUBLIC_ADDRESS=paris.rpc).ready()

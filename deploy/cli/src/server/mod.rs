@@ -128,6 +128,16 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
     }
 }
 
+/// Another program on the S3 port would pass for the gateway in [`wait_until_listening`]. The gateway reports all other errors.
+fn check_not_in_use(bind: &str) -> anyhow::Result<()> {
+    match std::net::TcpListener::bind(bind) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => bail!(
+            "cannot listen on {bind}: {error}. Stop the program that uses this port, or choose another with --address"
+        ),
+        _ => Ok(()),
+    }
+}
+
 /// Whether a daemon listens on `bind` within [`MAX_S3_OPEN_DELAY`].
 async fn wait_until_listening(bind: &str) -> bool {
     let is_open = async || Ok(TcpStream::connect(local::local_dial_addr(bind)).await?);
@@ -152,6 +162,9 @@ impl Server<'_> {
         self.warnings.set("gateway", Vec::from_iter(lost_gateway.filter(|_| !installed.has_gateway)));
         volume::record_location(&self.settings.dir);
         self.warnings.set("modes", Vec::from_iter(volume::restrict_modes(&self.settings.dir)));
+        if installed.has_gateway {
+            check_not_in_use(&self.s3_address()?)?;
+        }
         if installed.has_node {
             self.start(fleet, STORAGE, false)?;
         }
@@ -257,6 +270,11 @@ impl Server<'_> {
             _ => {}
         }
         Ok(is_first_start)
+    }
+
+    fn s3_address(&self) -> anyhow::Result<String> {
+        let configured = self.gateway_config()?.s3_api.api_bind_addr;
+        Ok(self.options.s3_address()?.map_or(configured, |address| address.to_string()))
     }
 
     fn start(&self, fleet: &mut Fleet, program: &str, is_gated: bool) -> anyhow::Result<Option<ChildStdin>> {
@@ -417,9 +435,7 @@ impl Server<'_> {
             );
             return Ok(());
         }
-        let config = self.gateway_config()?;
-        let s3 =
-            self.options.s3_address()?.map_or(config.s3_api.api_bind_addr, |address| address.to_string());
+        let (config, s3) = (self.gateway_config()?, self.s3_address()?);
         if !wait_until_listening(&s3).await {
             errln!("Warning: S3 is not open yet: see the gateway's messages.");
             return Ok(());
