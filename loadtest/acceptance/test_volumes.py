@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 from conftest import contents, wait_for
-from test_server import KEY, NewServer, Server, new_server
+from test_server import KEY, NewServer, Server, error_of, new_server
 
 __all__ = ["new_server"]
 DECLARED = {**KEY, "HAYLOFT_BUCKETS": "photos:public"}
@@ -132,7 +132,34 @@ def test_modes_are_corrected_and_owners_get_a_command(new_server: NewServer) -> 
     # Without its capabilities, root is refused like any user, but can still reach the test's directory.
     server.launcher = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"]
     subprocess.run(advice(server.fails(), "chown"), check=True)
+    (server.dir / "var/lib/hayloft/data/segments").chmod(0)
+    subprocess.run(advice(server.fails(), "chmod"), check=True)
     assert serves(server)
+
+
+def test_blocks_that_the_node_may_not_read_are_neither_healthy_nor_lost(
+    new_server: NewServer, tmp_path: pathlib.Path
+) -> None:
+    server = new_server()
+    server.options += ["--data", str(tmp_path / "disk")]
+    filled(server)
+    segments = list(tmp_path.glob("disk/segments/*"))
+    for segment in segments:
+        segment.chmod(0)
+    server.launcher = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"]
+    server.start().ready()
+    assert error_of(server.client().get_object, Bucket="photos", Key="a")["Code"] == "ServiceUnavailable"
+    wait_for(lambda: "Permission denied" in server.run("block", "errors"), 60)
+    wait_for(lambda: not is_healthy(server), 60)
+    command, variables = server.command("verify")
+    verified = subprocess.run(command, env=variables, capture_output=True, text=True)
+    assert verified.returncode == 1 and "unreadable copy" in verified.stdout and "lost" not in verified.stdout, verified
+    for segment in segments:
+        segment.chmod(0o600)
+    server.run("block", "retry", "--all")
+    wait_for(lambda: server.run("block", "errors").count("Permission denied") == 0, 60)
+    assert server.client().get_object(Bucket="photos", Key="a")["Body"].read() == BODY
+    server.run("verify")
 
 
 def test_a_shortage_of_descriptors_blames_no_disk_and_a_slow_upload_delays_no_stop(new_server: NewServer) -> None:

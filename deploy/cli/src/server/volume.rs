@@ -1,13 +1,14 @@
 //! Undoes what happened to a server's directory while it was stopped: a move, new modes or owners, or lost files.
 
 use crate::local::{GATEWAY_CONFIG, RECOVERY_KEY, STORAGE_CONFIG};
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use hayloft_common::config::relocation::{LOCATION_FILE, Relocation};
 use hayloft_common::config::{GatewayConfig, StorageConfig};
 use hayloft_common::env::Env;
 use hayloft_common::errln;
 use hayloft_common::file::{chown_advice, list_own, remove_world_access, replace_private};
 use hayloft_common::sha256::Sha256;
+use hayloft_common::text::shell_word;
 use hayloft_storage::blocks::MARKER;
 use rustix::fs::{Access, access};
 use std::collections::BTreeSet;
@@ -28,12 +29,21 @@ pub(super) fn check_owners(dir: &Path) -> anyhow::Result<()> {
         .map(|(top, needed)| (dir.join(top), needed))
         .to_vec();
     while let Some((path, needed)) = pending.pop() {
-        ensure!(
-            access(&path, needed) != Err(rustix::io::Errno::ACCESS),
-            "cannot use {}, which belongs to another user or is read-only. {}",
-            path.display(),
-            chown_advice(dir)
-        );
+        if access(&path, needed) == Err(rustix::io::Errno::ACCESS) {
+            let is_own =
+                fs::metadata(&path).is_ok_and(|file| file.uid() == rustix::process::geteuid().as_raw());
+            ensure!(
+                is_own,
+                "cannot use {}, which belongs to another user. {}",
+                path.display(),
+                chown_advice(dir)
+            );
+            bail!(
+                "cannot use {}, because its mode forbids that: run `chmod -R u+rwX {}`",
+                path.display(),
+                shell_word(dir)
+            );
+        }
         // `blocks` can hold millions of files. The daemons report whatever else cannot be listed.
         if !path.ends_with("blocks") && !path.is_symlink() {
             pending.extend(list_own(&path).iter().flatten().map(|entry| (entry.path(), needed)));

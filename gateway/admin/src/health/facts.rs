@@ -209,6 +209,11 @@ pub(super) fn is_full(disk: &DiskStatus) -> bool {
     disk.health.starts_with("full")
 }
 
+/// Whether a node's text about a disk has the error of a wrong owner or mode.
+pub(super) fn is_permission_error(text: &str) -> bool {
+    text.contains("(os error 13)")
+}
+
 /// The number of blocks that a node lost with a disk, or for which it cannot fetch its copy or fragment.
 pub(super) fn stuck_blocks(report: &NodeReport) -> u64 {
     report.status.to_fetch.and_then(|backlog| backlog.stuck).unwrap_or(0)

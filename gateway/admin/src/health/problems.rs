@@ -2,8 +2,8 @@
 
 use super::choices;
 use super::facts::{
-    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_unmounted, is_writable,
-    stuck_blocks,
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_permission_error, is_unmounted,
+    is_writable, stuck_blocks,
 };
 use super::kind::Kind;
 use super::next_steps::has_live_majority;
@@ -344,6 +344,8 @@ fn unwritable_disk(path: &str, node: &Subject, health: &str) -> Problem {
             "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
              and run `hayloft storage accept-disk PATH` on that machine.",
         )
+    } else if is_permission_error(cause) {
+        (Kind::DiskFailed, "Let the node's user read and write all files below PATH, and restart the node.")
     } else if cause.contains("not indexed") {
         (Kind::DiskNotIndexed, "Keep it mounted, and restart the node. Its data is intact.")
     } else if state == "hanging" {

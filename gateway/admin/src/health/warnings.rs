@@ -2,7 +2,7 @@
 
 use super::acceptance::Warning;
 use super::encryption;
-use super::facts::Facts;
+use super::facts::{Facts, is_permission_error};
 use super::feeds::feed_problems;
 use super::hosts::leave_requests;
 use super::kind::Kind;
@@ -61,11 +61,14 @@ fn disk_errors(facts: &Facts) -> impl Iterator<Item = Warning> {
         .flat_map(|(id, report)| report.status.disks.iter().map(move |disk| (id, disk)));
     disks.filter_map(|(id, disk)| {
         let detail = disk.detail.as_ref().filter(|detail| detail.errors > 0 && !detail.is_offline && !detail.is_retiring)?;
-        let advice = format!(
-            "Most recently, {}. Check its cable and its SMART values. If the count keeps rising, run `hayloft disk replace {} NEW` on that machine.",
-            detail.last_error.as_deref()?,
-            shell_word(&disk.path)
-        );
+        let (error, path) = (detail.last_error.as_deref()?, shell_word(&disk.path));
+        let advice = if is_permission_error(error) {
+            format!("Most recently, {error}. Let the node's user read and write all files below {path}, then run `hayloft block retry --all`.")
+        } else {
+            format!(
+                "Most recently, {error}. Check its cable and its SMART values. If the count keeps rising, run `hayloft disk replace {path} NEW` on that machine."
+            )
+        };
         let problem = Problem::new(Kind::DiskErrors, facts.subject(id).disk(&disk.path), advice);
         let occurrence = format!("errors of disk {} of {id}: {}", detail.id.as_deref()?, detail.errors);
         Some(Warning::incident(problem.measure(detail.errors, Unit::Count), [occurrence]))

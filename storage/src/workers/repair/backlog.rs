@@ -1,8 +1,8 @@
 //! Counts the blocks that this node lacks, for its status report: how many are queued for fetching, and how many of those are stuck.
 //!
 //! A few missing blocks are normal, because writes do not wait for the slowest node. A missing block is *stuck* if it was on a failed disk, or if
-//! fetching this node's share keeps failing. One stuck block can leave an object without redundancy. A node's *share* of a block is the part that
-//! it stores: the whole block, one erasure-coded fragment, or nothing.
+//! fetching this node's share, or replacing an unreadable copy, keeps failing. One stuck block can leave an object without redundancy. A node's
+//! *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
@@ -45,15 +45,12 @@ pub fn to_fetch(
         Ok(reason.is_some())
     })?;
     let mut stuck = stuck.into_inner();
-    if stuck.is_empty() && layout.live().all(|layout| layout.shares.is_empty()) {
-        return Ok(remaining);
-    }
     for (block, failure) in work.resync_errors(MAX_EXAMINED) {
         if failure.lost {
             stuck.remove(&block);
         } else if failure.errors >= STUCK_AFTER
-            && has_shares(&block)
-            && missing_reason(node, &layout, view, &block)?.is_some()
+            && (node.blocks.store.has_failed_read(&block)
+                || has_shares(&block) && missing_reason(node, &layout, view, &block)?.is_some())
         {
             stuck.insert(block);
         }

@@ -16,6 +16,7 @@ pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
 pub(crate) const LOST_REFERENCE: &str = "version without its reference";
 pub(crate) const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 pub(crate) const MISSING_BLOCK: &str = "missing block";
+pub(crate) const UNREADABLE_COPY: &str = "unreadable copy";
 pub(crate) const NO_REDUNDANCY: &str = "block without a spare";
 pub(crate) const UNREFERENCED_BLOCK: &str = "block without reference";
 pub(crate) const REPLICAS_DIFFER: &str = "replicas differ";

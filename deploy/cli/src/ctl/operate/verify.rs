@@ -29,6 +29,7 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 const LOST_BLOCK: &str = "block without a good copy on any node";
 const LOST_REFERENCE: &str = "version without its reference";
 const MISSING_BLOCK: &str = "missing block";
+const UNREADABLE_COPY: &str = "unreadable copy";
 const CATCHING_UP: &str = "node that is catching up";
 const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 const LOSS_LIST_TRUNCATED: &str = "block whose object does not fit in the list";
@@ -314,6 +315,8 @@ fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
             "Unless `hayloft status` names a node or disk that may have them, the cluster cannot rebuild the lost blocks; `hayloft block purge` gives them up."
         } else if has_finding(NEEDS_UNREACHABLE_NODE) {
             "Bring the node back, then verify again."
+        } else if has_finding(UNREADABLE_COPY) {
+            "The unreadable copies may be intact. Remove the cause of their errors, run `hayloft block retry --all`, then verify again."
         } else if problems_by_kind(responses).get(WRITES_GIVEN_UP) == Some(&problem_count) {
             "What remains is intact, but writes were given up. The verification fails until that is accepted."
         } else {

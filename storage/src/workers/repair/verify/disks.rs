@@ -9,7 +9,7 @@ use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
 use crate::workers::repair::block_scan::is_on_disk;
 use crate::workers::repair::lag;
-use crate::workers::state::findings::{StepFindings, UNREFERENCED_BLOCK};
+use crate::workers::state::findings::{StepFindings, UNREADABLE_COPY, UNREFERENCED_BLOCK};
 use crate::workers::support::block_copies::verify_all;
 use crate::workers::{Background, WorkerError};
 use hayloft_common::hash::Hash;
@@ -51,17 +51,41 @@ pub(super) async fn discard_absent(background: &Arc<Background>) -> Result<(), W
     Ok(())
 }
 
-/// The lost blocks whose copy is still in the index, as it is after a bad sector. Each is read again, because it may have been uploaded since.
-pub(super) async fn unreadable(background: &Background) -> Result<BTreeSet<Hash>, WorkerError> {
-    let (blocks, mut unreadable) = (&background.node.blocks, BTreeSet::new());
+/// The lost blocks whose copy is still in the index, as it is after a bad sector.
+pub(super) async fn lost_copies(background: &Background) -> Result<BTreeSet<Hash>, WorkerError> {
+    let mut unreadable = BTreeSet::new();
     for block in background.block_work.lost() {
-        if let Some(location) = blocks.locate(block).await?
-            && matches!(blocks.store.get(&block, &location).await, Err(BlockError::Io { .. }))
-        {
-            unreadable.insert(block);
-        }
+        unreadable.extend(read_error(&background.node, block).await?.map(|_| block));
     }
     Ok(unreadable)
+}
+
+/// Reports the copies that resync could neither read nor replace, but that may be intact, as after a denied permission.
+pub(super) async fn unreadable_copies(
+    background: &Background,
+    found: &mut StepFindings,
+) -> Result<(), WorkerError> {
+    for (block, failure) in background.block_work.resync_errors(usize::MAX) {
+        if !failure.lost
+            && background.node.blocks.store.has_failed_read(&block)
+            && let Some(error) = read_error(&background.node, block).await?
+        {
+            found.add_problem(UNREADABLE_COPY, format!("{block}: {error}"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads an indexed copy again, because the cause of an I/O error may have been removed, or the block uploaded again.
+async fn read_error(node: &Node, block: Hash) -> Result<Option<BlockError>, WorkerError> {
+    let Some(location) = node.blocks.locate(block).await? else { return Ok(None) };
+    Ok(node
+        .blocks
+        .store
+        .get(&block, &location)
+        .await
+        .err()
+        .filter(|error| matches!(error, BlockError::Io { .. })))
 }
 
 /// The node must have caught up. Until then, the absence of problems proves little.

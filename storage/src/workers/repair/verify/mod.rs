@@ -19,7 +19,7 @@ mod shares;
 use super::table_sync;
 use crate::rounds::{Round, VERIFY as NAME};
 use crate::workers::state::findings::{
-    Cursor, MISSING_BLOCK, NO_REDUNDANCY, Scope, StepFindings, UNREFERENCED_BLOCK,
+    Cursor, MISSING_BLOCK, NO_REDUNDANCY, Scope, StepFindings, UNREADABLE_COPY, UNREFERENCED_BLOCK,
 };
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use digests::Digests;
@@ -89,7 +89,7 @@ impl Verify {
             .iter()
             .filter(|p| runs_all_checks || lookups::is_primary_verifier(node, **p))
             .count();
-        let unreadable = disks::unreadable(background).await?;
+        let unreadable = disks::lost_copies(background).await?;
         let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked, unreadable).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
         Ok(digests)
@@ -150,14 +150,15 @@ impl Worker<Background> for Verify {
         } else {
             disks::index(node, &digests, &mut found).await?;
             disks::files(node, &mut found).await?;
+            disks::unreadable_copies(background, &mut found).await?;
             disks::queue(node, &mut found).await?;
             disks::completeness(background, &mut found).await?;
             None
         };
         if cursor.scope == Scope::PersistentDamage {
-            found
-                .problems
-                .retain(|(kind, _)| ![MISSING_BLOCK, NO_REDUNDANCY, UNREFERENCED_BLOCK].contains(kind));
+            found.problems.retain(|(kind, _)| {
+                ![MISSING_BLOCK, NO_REDUNDANCY, UNREADABLE_COPY, UNREFERENCED_BLOCK].contains(kind)
+            });
         }
         let is_last = next.is_none();
         report.progress(cursor.at as u64 + u64::from(is_last), cursor.partitions.len() as u64 + 1);
