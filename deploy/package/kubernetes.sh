@@ -26,7 +26,7 @@ if [ $$ != 1 ]; then
     exit
 fi
 
-for directory in /run /var/lib /var/log /opt /etc/cni; do mount -t tmpfs -o mode=755,size=1T kubernetes $directory; done
+for directory in /run /var/lib /var/log /etc/cni; do mount -t tmpfs -o mode=755,size=1T kubernetes $directory; done
 mount --make-rshared /var/lib
 # The machine's cgroups and kernel settings must stay as they are.
 for directory in $(findmnt --list --noheadings --output TARGET --submounts /sys/fs/cgroup) /proc/sys/{vm,kernel}; do
@@ -64,6 +64,8 @@ cat >/etc/cni/net.d/10-bridge.conflist <<END
 END
 cat >$state/containerd.toml <<END
 version = 2
+[plugins."io.containerd.internal.v1.opt"]
+path = "$state/opt"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "localhost/pause:test"
 disable_cgroup = true

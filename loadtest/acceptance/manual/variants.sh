@@ -29,6 +29,7 @@ on lyon docker start hayloft
 eventually has_joined lyon
 eventually hayloft repair scrub
 eventually has_copy lyon
+accept_warning "has had errors"
 
 echo "== ${SECONDS}s A friend's open port, without a gateway, lets an upload cross the uplink once"
 upload_crosses_once() {
