@@ -28,17 +28,18 @@ use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::support::block_copies::{self, discard_copy, free_stray, reinstate, release, store};
+use crate::workers::support::block_fragments::{compress_rebuilt, has_shares, own_fragment};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
-use hayloft_common::schema::{TableId, placement_hash_of_block};
+use hayloft_common::schema::TableId;
 use hayloft_common::throttle::BandwidthLimiter;
 use hayloft_common::times::TRANSFER_LIFETIME;
-use hayloft_common::{block, fragment};
 use hayloft_proto_rpc::message::block::ReportBlock;
 use hayloft_proto_rpc::message::operate::BlockErrorInfo;
 use hayloft_proto_rpc::quorum::QuorumError;
@@ -465,31 +466,6 @@ impl Resync {
             }
         }
     }
-}
-
-fn has_shares(node: &Node, block: &Hash) -> bool {
-    let layout = node.control.cluster.layout();
-    layout.has_shares(layout.partition_of(&placement_hash_of_block(block)))
-}
-
-/// This node's fragment of a block, if readable. A rebuild uses it because it halves the transfer, and may be one of only two surviving fragments.
-async fn own_fragment(node: &Node, block: Hash) -> Result<Option<Bytes>, WorkerError> {
-    if node.blocks.store.fragments().0 == 0 && !has_shares(node, &block) {
-        return Ok(None);
-    }
-    let Some(location) = node.blocks.locate(block).await?.filter(|at| at.fragment.is_some()) else {
-        return Ok(None);
-    };
-    Ok(node.blocks.store.get(&block, &location).await.ok())
-}
-
-/// Compresses a block that may have been rebuilt from fragments, because a rebuild yields uncompressed data.
-async fn compress_rebuilt(node: &Node, block: Hash, envelope: Bytes) -> Result<Bytes, WorkerError> {
-    if envelope.first() != Some(&block::RAW) || !has_shares(node, &block) {
-        return Ok(envelope);
-    }
-    let compress = move |_: &_| Ok(block::compressed(&envelope[1..], fragment::LEVEL).unwrap_or(envelope));
-    Ok(node.rows.blocking(compress).await?)
 }
 
 /// Queues a block for trimming if this node has more than its share.

@@ -1,5 +1,5 @@
 //! Computes this node's erasure-coded fragment of a block, and verifies it on disk before anything relies on it (invariant P4 in
-//! `common/docs/shares.md`).
+//! `common/docs/shares.md`). Also prepares the rebuild of a block from fragments.
 //!
 //! The checksum on disk is computed after erasure coding, so it cannot detect a bit that flipped in memory during the coding. Only rebuilding the
 //! block from the fragment can.
@@ -12,6 +12,7 @@ use hayloft_common::block;
 use hayloft_common::fragment::{self, PARITY};
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::placement_hash_of_block;
 
 /// The fragment `index` of the block in `whole`; `None` if the block should stay whole.
 pub(crate) async fn make(
@@ -51,4 +52,33 @@ pub(crate) async fn verify(
     }
     let stored = node.blocks.store.get(&block, location).await?;
     Ok(node.rows.blocking(move |_| Ok(fragment::check_against(&stored, &whole, &block))).await??)
+}
+
+pub(crate) fn has_shares(node: &Node, block: &Hash) -> bool {
+    let layout = node.control.cluster.layout();
+    layout.has_shares(layout.partition_of(&placement_hash_of_block(block)))
+}
+
+/// This node's fragment of a block, if readable. A rebuild uses it because it halves the transfer, and may be one of only two surviving fragments.
+pub(crate) async fn own_fragment(node: &Node, block: Hash) -> Result<Option<Bytes>, WorkerError> {
+    if node.blocks.store.fragments().0 == 0 && !has_shares(node, &block) {
+        return Ok(None);
+    }
+    let Some(location) = node.blocks.locate(block).await?.filter(|at| at.fragment.is_some()) else {
+        return Ok(None);
+    };
+    Ok(node.blocks.store.get(&block, &location).await.ok())
+}
+
+/// Compresses a block that may have been rebuilt from fragments, because a rebuild yields uncompressed data.
+pub(crate) async fn compress_rebuilt(
+    node: &Node,
+    block: Hash,
+    envelope: Bytes,
+) -> Result<Bytes, WorkerError> {
+    if envelope.first() != Some(&block::RAW) || !has_shares(node, &block) {
+        return Ok(envelope);
+    }
+    let compress = move |_: &_| Ok(block::compressed(&envelope[1..], fragment::LEVEL).unwrap_or(envelope));
+    Ok(node.rows.blocking(compress).await?)
 }
