@@ -358,7 +358,7 @@ impl BlockStore {
         self.0.unreadable.lock().contains(hash)
     }
 
-    /// As [`Self::has_failed_read`], but clears that record, so the caller must write the block again.
+    /// Whether a read of this block recently failed with an I/O error. Clears that record, so the caller must write the block again.
     pub fn take_unreadable(&self, hash: &Hash) -> bool {
         self.0.unreadable.lock().remove(hash)
     }
