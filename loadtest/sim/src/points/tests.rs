@@ -166,10 +166,13 @@ fn a_restore_to_the_time_of_a_clock_that_is_behind_warns() {
 fn a_clock_that_is_behind_brings_no_later_deletion_into_a_restore() {
     let test = async |monitor: &Monitor, world: &World| {
         world.set_clock(1, -((10 * SECOND).as_micros() as i64));
-        monitor.watch(INTERVAL).await?;
+        while world.running_gateway(0).unwrap().membership.clocks()[&world.id(1)] > -5000 {
+            monitor.watch(SECOND).await?;
+        }
         let at = take_point(world).await?;
+        monitor.watch(2 * SECOND).await?;
         assert!(monitor.ctx.delete("t", 0, KEY, false).await);
-        monitor.watch(5 * SECOND).await?;
+        monitor.watch(3 * SECOND).await?;
         assert!(take_point_on(world, 1).await? < at);
         let (admin, query) = (AdminClient { world, gateway: 0 }, format!("bucket={BUCKET}&at={at}"));
         let folder: PastFolder = admin.call(Endpoint::ReadRecoveryPoint, query, Value::Null).await?;
