@@ -149,6 +149,13 @@ def test_a_removal_that_was_queued_before_the_node_filled_up_takes_over(homes: H
     paris, on_nantes = homes.paris, {"HAYLOFT_DIR": str(homes.nantes.dir)}
     homes.join(homes.lyon, "1G")
     homes.join(homes.nantes, "1G")
+    # Local sockets are not limited, and all machines are on this host.
+    for source in (paris, homes.lyon):
+        source.stop("storage")
+        config = source.config("storage")
+        config.write_text("rpc_local_socket = false\n" + config.read_text())
+        source.start()
+    wait_for(lambda: paris.nodes_up() == 3)
     hayloft("bandwidth", "--download", "1Mbit", env=on_nantes).check_returncode()
     paris.ctl("layout", "apply", "--copies", 3)
     paris.ctl("layout", "remove", "nantes")
