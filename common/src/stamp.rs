@@ -74,6 +74,10 @@ impl HybridClock {
         Self { mark: Some(mark), ..self.clone() }
     }
 
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
     pub fn mark(&self) -> Option<RestoreMark> {
         self.mark
     }

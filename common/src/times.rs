@@ -64,6 +64,7 @@ const _: () = assert!(sum_fits_within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEAD
 const _: () = assert!(sum_fits_within(&[MESSAGE_LIFETIME, MESSAGE_LIFETIME], MIN_TOMBSTONE_SETTLE));
 const _: () = assert!(sum_fits_within(&[PROMISE_MAX_AGE, CALL_DEADLINE], MIN_PROMISE_KEEP));
 const _: () = assert!(sum_fits_within(&[CONDITIONAL_STEP, MESSAGE_LIFETIME], MIN_PROMISE_KEEP));
+const _: () = assert!(sum_fits_within(&[PROMISE_MAX_AGE], COMMIT_MAX_AGE));
 const _: () = assert!(sum_fits_within(&[HEARTBEAT, HEARTBEAT_RETRY], RENEWAL_MAX_AGE));
 const _: () = assert!(sum_fits_within(&[RENEWAL_MAX_AGE], COMMIT_MAX_AGE));
 const _: () = assert!(sum_fits_within(&[COMMIT_MAX_AGE, MESSAGE_LIFETIME], MIN_UNCOMMITTED_AGE));

@@ -9,7 +9,7 @@ use hayloft_gateway_testing::fixtures::*;
 use hayloft_gateway_testing::replicas::Replicas;
 use hayloft_gateway_testing::versions::keep;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -69,6 +69,48 @@ async fn a_version_whose_references_are_old_gets_a_new_id() {
         assert!(world.store.calls()["refer_blocks"] > 0);
         world.check(&data).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_jumps_while_a_version_gets_a_new_id_fails_no_write() {
+    for versioning in [None, Some(VersioningStatus::Enabled)] {
+        for (call, jumps) in [("put_block", 3), ("refer_blocks", 1), ("refer_blocks", 2)] {
+            let mut world = world(6);
+            world.bucket = create_bucket(&world.gateway, "photos", None).await;
+            if let Some(status) = versioning {
+                keep(&world.gateway, &world.bucket, status).await;
+            }
+            let (data, stopping, watch) = (noise(3000, 6), world.stopping.clone(), world.watch.clone());
+            let jumped = Arc::new(AtomicUsize::new(0));
+            let counter = jumped.clone();
+            // The first jump makes the commit write new references, and the others hit that step.
+            let put = world.slow_put(&data, MINUTE, move || {
+                watch.forward(Duration::ZERO, 31 * MINUTE);
+                stopping.after_each(call, jumps, move |_| {
+                    watch.forward(Duration::ZERO, 31 * MINUTE);
+                    counter.fetch_add(1, Ordering::SeqCst);
+                });
+            });
+            put.await.unwrap();
+            assert!(jumped.load(Ordering::SeqCst) > 0);
+            world.store.give_up_uncommitted();
+            world.check(&data).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_jumps_between_renewals_fails_no_upload() {
+    let (world, data) = (world(7), noise(3000, 7));
+    let watch = world.watch.clone();
+    world.watch.env().spawn("clock jump", async move {
+        tokio::time::sleep(7 * MINUTE).await;
+        watch.forward(Duration::ZERO, 600 * MINUTE);
+    });
+    world.slow_put(&data, 20 * MINUTE, || ()).await.unwrap();
+    assert_eq!(world.store.referring_versions(), 2, "the late renewal rescued the first id");
+    world.store.give_up_uncommitted();
+    world.check(&data).await;
 }
 
 #[tokio::test(start_paused = true)]

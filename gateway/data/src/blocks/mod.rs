@@ -6,6 +6,7 @@ mod buffer;
 pub(crate) mod cached;
 pub(crate) mod checksum;
 mod client_speed;
+mod committable;
 pub mod digest;
 pub(crate) mod download;
 pub(crate) mod encrypt;

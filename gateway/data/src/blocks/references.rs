@@ -35,6 +35,7 @@ pub(crate) struct Referrer<'a> {
 }
 
 /// A version's ordered list of durably stored, referenced blocks. Lists longer than `MAX_ROW_BLOCKS` also have manifest rows.
+#[derive(Clone)]
 pub(crate) struct ReferencedBlocks {
     pub(crate) blocks: Vec<BlockEntry>,
     /// A lower bound on when each reference was last written or renewed.
@@ -209,7 +210,7 @@ impl Blocks {
     }
 
     /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or `None` if the renewal should be
-    /// retried soon. Fails if the references are so old that they risk garbage collection.
+    /// retried soon. References that were too old to commit stay so.
     pub(super) async fn renew(
         &self,
         referrer: Referrer<'_>,
@@ -224,8 +225,8 @@ impl Blocks {
         };
         let age = since.age(&self.rows.env);
         match renewed {
-            // The renewal finished too late: nodes may already have begun to garbage-collect the references.
-            Ok(()) if age > COMMIT_MAX_AGE => Err(stale_references_error()),
+            // Nodes may have begun to collect the references, or the wall clock has only jumped. The commit finds out, under a new id.
+            Ok(()) if age > COMMIT_MAX_AGE => Ok(Some(began.expired())),
             Ok(()) => Ok(Some(began)),
             Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
             Err(error) => {
@@ -279,15 +280,5 @@ impl Blocks {
     pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
         let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
-    }
-
-    /// As [`Blocks::adopt`], for blocks that will be committed under a new version id. Fails if the new references are already stale.
-    pub(crate) async fn readopt(
-        &self,
-        referrer: Referrer<'_>,
-        referenced: &mut ReferencedBlocks,
-    ) -> DomainResult<()> {
-        *referenced = self.adopt(referrer, referenced.blocks.clone()).await?;
-        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(stale_references_error()) }
     }
 }

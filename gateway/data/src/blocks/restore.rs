@@ -9,7 +9,8 @@ use crate::error::DomainResult;
 use crate::rows::dual_instant::DualInstant;
 use crate::store::RefPurpose;
 use hayloft_common::schema::BlockEntry;
-use hayloft_common::times::HEARTBEAT;
+use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use std::time::Duration;
 
 const CHUNK: usize = 16;
 
@@ -22,8 +23,9 @@ impl Blocks {
         blocks: &[BlockEntry],
     ) -> DomainResult<ReferencedBlocks> {
         let mut referenced = ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) };
+        let mut renew_at = self.rows.env.now() + HEARTBEAT;
         for chunk in blocks.chunks(CHUNK) {
-            let adopted = self.adopt_chunk(past, referrer, &mut referenced, chunk).await;
+            let adopted = self.adopt_chunk(past, referrer, &mut referenced, &mut renew_at, chunk).await;
             referenced.blocks.extend(chunk);
             // Nodes would report a referenced block that none of them has as lost.
             adopted.inspect_err(|_| self.abandon(referrer, &referenced.blocks))?;
@@ -37,11 +39,13 @@ impl Blocks {
         past: &Self,
         referrer: Referrer<'_>,
         earlier: &mut ReferencedBlocks,
+        renew_at: &mut Duration,
         chunk: &[BlockEntry],
     ) -> DomainResult<()> {
-        if earlier.since.age(&self.rows.env) >= HEARTBEAT {
-            earlier.since =
-                self.renew(referrer, &earlier.blocks, earlier.since).await?.unwrap_or(earlier.since);
+        if self.rows.env.now() >= *renew_at {
+            let renewed = self.renew(referrer, &earlier.blocks, earlier.since).await?;
+            *renew_at = self.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+            earlier.since = renewed.unwrap_or(earlier.since);
         }
         let permits = self.restoring.acquire_many(chunk.len() as u32).await;
         let lacking = self.write_references(referrer, chunk, RefPurpose::Restore(referrer.class)).await?;

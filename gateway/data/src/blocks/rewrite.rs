@@ -20,7 +20,6 @@ use futures::stream::FuturesOrdered;
 use hayloft_common::block;
 use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
 use hayloft_common::hash::Hash;
-use hayloft_common::id::VersionId;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
 use hayloft_proto::transport::flow_control::Direction::Upload;
@@ -67,20 +66,6 @@ impl Blocks {
             return Box::pin(self.adopt_pieces(to, &pieces, None)).await;
         }
         self.adopt(referrer, blocks).await
-    }
-
-    /// Replaces the blocks of the uncommitted version `old` by encrypted ones that belong to `new`. Garbage collection later removes
-    /// the references of `old`, which must never be committed.
-    pub(crate) async fn encrypt_uncommitted(
-        self: &Arc<Self>,
-        old: Referrer<'_>,
-        new: VersionId,
-        referenced: &mut ReferencedBlocks,
-    ) -> DomainResult<()> {
-        let work = self.adopt_encrypted(Referrer { version: new, ..old }, referenced.blocks.clone());
-        // Keep renewing the old references: without them, the plaintext blocks could be garbage-collected before they are read.
-        *referenced = self.while_renewing(old, referenced, work).await?;
-        Ok(())
     }
 
     /// Builds the destination's block list from `pieces`, with manifest rows if it needs them. `source_key` is their customer key.

@@ -271,28 +271,17 @@ impl Objects {
         needs_new_id: bool,
         new_id: &(impl Fn() -> VersionId + Send + Sync),
     ) -> DomainResult<()> {
-        if needs_new_id || prepared.referenced.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
-            prepared.version.id = new_id();
-            if let Some(referenced) = &mut prepared.referenced {
-                let adopt = self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced);
-                match Box::pin(adopt).await {
-                    // An earlier attempt was replaced, and its blocks have been collected. Nothing is damaged.
-                    Err(DomainError::Damaged { .. }) if needs_new_id => {
-                        return Err(DomainError::AmbiguousConflict);
-                    }
-                    result => result?,
+        match &mut prepared.referenced {
+            Some(referenced) if needs_new_id || !self.blocks.is_committable(referenced) => {
+                let old = referrer(&prepared.version, &prepared.owner);
+                (prepared.version.id, *referenced) =
+                    Box::pin(self.blocks.make_committable(old, referenced, needs_new_id, new_id)).await?;
+                if let Some(detail) = &mut prepared.version.detail {
+                    detail.data = data_of(referenced.blocks.clone());
                 }
             }
-        }
-        if let Some(referenced) = &mut prepared.referenced
-            && self.blocks.must_encrypt(&referenced.blocks)
-        {
-            let (old, new) = (referrer(&prepared.version, &prepared.owner), new_id());
-            Box::pin(self.blocks.encrypt_uncommitted(old, new, referenced)).await?;
-            prepared.version.id = new;
-            if let Some(detail) = &mut prepared.version.detail {
-                detail.data = data_of(referenced.blocks.clone());
-            }
+            None if needs_new_id => prepared.version.id = new_id(),
+            _ => {}
         }
         Ok(())
     }
@@ -381,7 +370,9 @@ impl Objects {
         if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
             prepared.version.id = VersionId::versioned(write.stamp());
             if let Some(referenced) = &mut prepared.referenced {
-                self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced).await?;
+                // If these references are stale when they are written, so are the older promises, and the attempt is not sent.
+                let new = referrer(&prepared.version, &prepared.owner);
+                *referenced = self.blocks.adopt(new, referenced.blocks.clone()).await?;
             }
         }
         self.null_version_row(prepared.bucket, prepared.key, prepared.versioning, write.row()).await

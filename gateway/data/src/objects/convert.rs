@@ -85,9 +85,11 @@ impl Plan for SwapBlocks<'_> {
     /// attempt's references.
     async fn before_attempt(&mut self, _: &ConditionalWrite) -> DomainResult<()> {
         if self.is_id_used || !self.referenced.is_fresh(&self.objects.rows.env) {
-            (self.blocks_id, self.is_id_used) = (self.objects.new_version(), false);
-            let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
-            self.objects.blocks.readopt(referrer, &mut self.referenced).await?;
+            let old = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
+            let new_id = || self.objects.new_version();
+            (self.blocks_id, self.referenced) =
+                self.objects.blocks.make_committable(old, &self.referenced, self.is_id_used, &new_id).await?;
+            self.is_id_used = false;
         }
         Ok(())
     }

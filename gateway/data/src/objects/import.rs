@@ -134,10 +134,11 @@ impl Objects {
             }
         };
         if let Some(referenced) = &mut referenced
-            && self.blocks.must_encrypt(&referenced.blocks)
+            && !self.blocks.is_committable(referenced)
         {
-            id = self.id_at(placement.position);
-            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referenced)).await?;
+            let new_id = || self.id_at(placement.position);
+            (id, *referenced) =
+                Box::pin(self.blocks.make_committable(target.referrer(), referenced, false, &new_id)).await?;
             data = data_of(referenced.blocks.clone());
         }
         let detail =

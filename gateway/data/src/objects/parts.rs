@@ -192,16 +192,11 @@ impl Objects {
         let owner = part_owner(upload, number);
         let mut attempts = self.rows.plain_attempts(Stamp::ZERO);
         loop {
-            if attempts.is_retry() || !part.referenced.is_fresh(&self.rows.env) {
-                // As for objects, the part needs a new id if a node may have released the references of a superseded attempt, or if
-                // its references are old enough to be garbage collected.
-                part.id = self.new_version();
-                self.blocks.readopt(part_referrer(part.id, &owner), &mut part.referenced).await?;
-            }
-            if self.blocks.must_encrypt(&part.referenced.blocks) {
-                let old = part_referrer(part.id, &owner);
-                part.id = self.new_version();
-                Box::pin(self.blocks.encrypt_uncommitted(old, part.id, &mut part.referenced)).await?;
+            // As for objects, a node may have released the references of a superseded attempt.
+            if attempts.is_retry() || !self.blocks.is_committable(&part.referenced) {
+                let (old, new_id) = (part_referrer(part.id, &owner), || self.new_version());
+                let next = self.blocks.make_committable(old, &part.referenced, attempts.is_retry(), &new_id);
+                (part.id, part.referenced) = Box::pin(next).await?;
             }
             let blocks = &part.referenced.blocks;
             let in_row = blocks.len() <= MAX_ROW_BLOCKS;

@@ -8,6 +8,7 @@ use hayloft_common::cas::{
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_common::times::PROMISE_MAX_AGE;
 use hayloft_gateway_data::store::feed::Receipt;
 use hayloft_gateway_data::store::{Conditional, ConditionalError, RefusedWrite, StoreError};
 use hayloft_proto::message::cas::{AcceptRow, MarkDecided, PrepareRow, ReleasePromises};
@@ -15,6 +16,7 @@ use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use hayloft_proto::quorum::cas::{CompanionRows, StepOutcome};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Attempts before a write fails with `Contended`.
 const MAX_ATTEMPTS: u32 = 300;
@@ -30,6 +32,8 @@ pub(super) struct Operation {
     rewritten: Vec<RowBytes>,
     mark: Option<IdempotencyToken>,
     attempts: u32,
+    /// The monotonic and the wall time of the last prepare phase.
+    prepared_at: (Duration, u64),
     receipt: Option<Receipt>,
 }
 
@@ -54,6 +58,7 @@ impl Operation {
             companion_writes,
             mark: None,
             attempts: 0,
+            prepared_at: (Duration::ZERO, 0),
             rewritten: Vec::new(),
             receipt: None,
         }
@@ -115,10 +120,22 @@ impl Operation {
         Ok(())
     }
 
+    /// The step after the condition was evaluated. Promises that are too old by either clock are not used.
+    fn on_condition(&mut self, condition: Condition) -> Next {
+        let (env, (monotonic, wall_ms)) = (self.clock.env(), self.prepared_at);
+        let wall = Duration::from_millis(env.wall_millis().saturating_sub(wall_ms));
+        if env.now().saturating_sub(monotonic).max(wall) > PROMISE_MAX_AGE {
+            self.proposer.restart();
+            return Next::Again;
+        }
+        self.proposer.on_condition(condition)
+    }
+
     /// Runs the prepare phase of a new attempt.
     fn send_prepare(&mut self) -> Result<Next, ConditionalError> {
         let state = self.state.clone();
         let mut state = state.lock();
+        self.prepared_at = (self.clock.env().now(), self.clock.env().wall_millis());
         let ballot = cas::ballot(self.clock.above(self.proposer.above()));
         let ballot = self.mark.map_or(ballot, |mark| mark.embed_in(ballot));
         let sets = ReplicaSets { sets: vec![state.nodes()], version: 1 };
@@ -283,7 +300,7 @@ impl Conditional for Operation {
     ) -> Result<StepOutcome, ConditionalError> {
         tokio::task::yield_now().await;
         assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
-        let next = match self.proposer.on_condition(Condition::Holds) {
+        let next = match self.on_condition(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.companion_writes.write(self.stamp(), rows);
                 self.accept(rows, events)?
@@ -294,7 +311,7 @@ impl Conditional for Operation {
     }
 
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
-        let next = self.proposer.on_condition(Condition::Fails);
+        let next = self.on_condition(Condition::Fails);
         self.drive(next).await
     }
 }
