@@ -23,6 +23,8 @@ const MAX_VISITED: usize = 20_000;
 const MAX_QUERY_BLOCKS: usize = 4096;
 /// A block with the references of more versions counts as needed, because each takes a quorum read.
 const MAX_CHECKED_VERSIONS: usize = 64;
+/// The most blocks whose versions are read at once.
+const MAX_CHECKED_BLOCKS: usize = 256;
 
 /// Missing blocks among some references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,36 +110,54 @@ pub async fn lost(
         }
         lost.retain(|_, known| *known != Share::Whole);
     }
+    let lost: Vec<Hash> = lost.into_keys().collect();
+    if has_all_answers {
+        return lost.into_iter().collect();
+    }
     let mut found = BTreeSet::new();
-    for block in lost.into_keys() {
-        if has_all_answers || is_unneeded(node, block).await.unwrap_or(false) {
-            found.insert(block);
+    for batch in lost.chunks(MAX_CHECKED_BLOCKS) {
+        match unneeded(node, batch.to_vec()).await {
+            Ok(blocks) => found.extend(blocks),
+            Err(error) => {
+                tracing::warn!(%error, "cannot check whether objects need some missing blocks; will retry")
+            }
         }
     }
     found
 }
 
-/// Whether each live reference to the block has an acknowledged loss, or belongs to a version that was deleted or never committed.
+/// The blocks of which each live reference has an acknowledged loss, or belongs to a version that was deleted or never committed.
 ///
 /// Garbage collection cannot be left to remove the references of a failed upload, because it waits for the replica that does not answer.
-async fn is_unneeded(node: &Arc<Node>, block: Hash) -> Result<bool, WorkerError> {
+async fn unneeded(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Hash>, WorkerError> {
     let tables = node.rows.plane()?.tables;
-    let subjects = pull::read_blocking(node, move |node| {
-        let (range, mut subjects) = (tables.rows_between(block.as_bytes(), &[], None), Vec::new());
-        let view = node.rows.engine.snapshot();
-        try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
-            let row: BlockRefRow = Stored::parse(TableId::BlockRef, key, value)?.decode_short(key)?;
-            if !row.deleted && !row.is_loss_acknowledged() {
-                subjects.push(Subject { version: row.version, owner: row.owner });
-            }
-            Ok(if subjects.len() > MAX_CHECKED_VERSIONS { Step::Stop } else { Step::Next })
-        })?;
-        Ok(subjects)
+    let referrers = pull::read_blocking(node, move |node| {
+        let (view, mut referrers) = (node.rows.engine.snapshot(), Vec::new());
+        for block in blocks {
+            let (range, mut subjects) = (tables.rows_between(block.as_bytes(), &[], None), Vec::new());
+            try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
+                let row: BlockRefRow = Stored::parse(TableId::BlockRef, key, value)?.decode_short(key)?;
+                if !row.deleted && !row.is_loss_acknowledged() {
+                    subjects.push(Subject { version: row.version, owner: row.owner });
+                }
+                Ok(if subjects.len() > MAX_CHECKED_VERSIONS { Step::Stop } else { Step::Next })
+            })?;
+            referrers.extend((subjects.len() <= MAX_CHECKED_VERSIONS).then_some((block, subjects)));
+        }
+        Ok(referrers)
     });
-    let subjects = subjects.await?;
-    if subjects.len() > MAX_CHECKED_VERSIONS {
-        return Ok(false);
+    let referrers = referrers.await?;
+    // The blocks of one upload share a version, which is read once.
+    let subjects: BTreeSet<&Subject> = referrers.iter().flat_map(|(_, subjects)| subjects).collect();
+    let subjects: Vec<Subject> = subjects.into_iter().cloned().collect();
+    let (states, failed) = liveness_of_all(node, &subjects).await?;
+    if let Some(error) = failed {
+        tracing::debug!(%error, "cannot read all versions that refer to missing blocks");
     }
-    let (states, _) = liveness_of_all(node, &subjects).await?;
-    Ok(states.iter().all(|state| *state == Liveness::Dead))
+    let is_dead = |subject| subjects.binary_search(subject).is_ok_and(|at| states[at] == Liveness::Dead);
+    Ok(referrers
+        .iter()
+        .filter(|(_, subjects)| subjects.iter().all(is_dead))
+        .map(|(block, _)| *block)
+        .collect())
 }
