@@ -483,8 +483,8 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         format!(", although nodes that are down or split off may have the blocks ({})", list(unreachable))
     };
     Ok(format!(
-        "delete every object that needs one of {} blocks ({}), or acknowledge its loss if a lock or snapshot keeps it{caveat}",
-        hashes.len(),
+        "check that no node can read the {}, then delete every object that needs one ({}), or acknowledge its loss if a lock or snapshot keeps it{caveat}",
+        counted(hashes.len() as u64, "block"),
         list(keys)
     ))
 }
