@@ -95,9 +95,13 @@ class Machine:
     def join_closed(self, token: str, closed_address: str, *words: Word) -> None:
         """Joins and starts as a machine that nobody can dial, not even through the local socket."""
         parsed(hayloft("join", token, *self.options(), "--address", closed_address, "--json", *words))
+        self.disable_local_socket()
+        self.start()
+
+    def disable_local_socket(self) -> None:
+        """Makes peers on this host reach the storage node over TCP, from its next start."""
         config = self.config("storage")
         config.write_text("rpc_local_socket = false\n" + config.read_text())
-        self.start()
 
     def log(self, daemon: str) -> pathlib.Path:
         """The output of its last start."""

@@ -21,8 +21,7 @@ LIMIT = 500_000
 def join(paris: Machine, machine: Machine) -> None:
     parsed(hayloft("join", paris.invite(machine.name), *machine.options(), "--json"))
     # Local sockets are not limited, and all machines are on this host.
-    config = machine.config("storage")
-    config.write_text("rpc_local_socket = false\n" + config.read_text())
+    machine.disable_local_socket()
     machine.start()
 
 

@@ -152,8 +152,7 @@ def test_a_removal_that_was_queued_before_the_node_filled_up_takes_over(homes: H
     # Local sockets are not limited, and all machines are on this host.
     for source in (paris, homes.lyon):
         source.stop("storage")
-        config = source.config("storage")
-        config.write_text("rpc_local_socket = false\n" + config.read_text())
+        source.disable_local_socket()
         source.start()
     wait_for(lambda: paris.nodes_up() == 3)
     hayloft("bandwidth", "--download", "1Mbit", env=on_nantes).check_returncode()

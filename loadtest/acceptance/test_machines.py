@@ -66,8 +66,7 @@ def add(paris: Machine, machine: Machine, *flags: Word, address: str | None = No
     token = paris.invite(machine.name, *flags)
     parsed(hayloft("join", token, *machine.options(), *capacity, "--address", address or machine.address, "--json"))
     if address:
-        config = machine.config("storage")
-        config.write_text("rpc_local_socket = false\n" + config.read_text())
+        machine.disable_local_socket()
     machine.start()
     wait_for(lambda: paris.nodes_up() == up + 1)
     return machine
@@ -313,8 +312,7 @@ def test_a_gateway_waits_for_its_own_node_before_it_follows_a_forced_layout(pari
     wait_for(lambda: paris.run("health").returncode == 0)
     refused(paris.run("remove", "nice"), "writes that this cluster lacks")
 
-    config = lyon.config("storage")
-    config.write_text(f"rpc_local_socket = false\n{config.read_text()}")
+    lyon.disable_local_socket()
     lyon.launch()
     lyon.stop("storage")
     wait_for(lambda: lyon.run("status").returncode == 0 and lyon.nodes_up() == 1)

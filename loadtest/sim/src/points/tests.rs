@@ -166,7 +166,9 @@ fn a_restore_to_the_time_of_a_clock_that_is_behind_warns() {
 fn a_clock_that_is_behind_brings_no_later_deletion_into_a_restore() {
     let test = async |monitor: &Monitor, world: &World| {
         world.set_clock(1, -((10 * SECOND).as_micros() as i64));
+        let mut seconds_left = 600u32;
         while world.running_gateway(0).unwrap().membership.clocks()[&world.id(1)] > -5000 {
+            seconds_left = seconds_left.checked_sub(1).expect("the gateway measures the slow clock");
             monitor.watch(SECOND).await?;
         }
         let at = take_point(world).await?;
