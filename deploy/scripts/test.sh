@@ -212,7 +212,11 @@ packages)
     chart_tools "$PWD/target/helm"
     debian_tools docker-registry
     step "package and image"
-    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore-glob '*/test_arm64.py' --ignore-glob '*/test_kubernetes.py'
+    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore-glob '*/test_arm64.py' --ignore-glob '*/test_kubernetes.py' \
+        --ignore-glob '*/test_guide.py'
+    # These mostly wait, and each has machines of its own.
+    step "the guide"
+    .venv/bin/python -m pytest -q -p no:cacheprovider --numprocesses 3 deploy/package/test_guide.py
     ;;
 kubernetes)
     deploy/scripts/release.sh --quick
