@@ -1,12 +1,12 @@
 //! Validates configuration values and collects every problem.
 
 use super::environment::Origin;
+use super::http_url::http_url_problem;
 use super::keys;
 use super::problem::Problem;
 use super::rpc_secret::{RpcSecret, RpcSecretError};
 use super::secret::{EnvVars, Secret, Source};
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
 use std::path::Path;
 use toml::Spanned;
 use toml::de::DeTable;
@@ -86,7 +86,9 @@ impl Check<'_> {
 
     pub(super) fn http_url(&mut self, key: &str, url: Option<&str>) {
         if let Some((url, problem)) = url.and_then(|url| Some((url, http_url_problem(url)?))) {
-            self.fail(key, format!("`{url}` is not an HTTP(S) URL: {problem}"));
+            // The URL may contain a password.
+            let shown = if url.contains('@') { "this".to_owned() } else { format!("`{url}`") };
+            self.fail(key, format!("{shown} is not an HTTP(S) URL: {problem}"));
         }
     }
 
@@ -122,50 +124,5 @@ impl Check<'_> {
             return None;
         };
         text.parse().map_err(|error: RpcSecretError| self.fail("rpc_secret", error.to_string())).ok()
-    }
-}
-
-fn http_url_problem(url: &str) -> Option<&'static str> {
-    let Some(rest) = url.strip_prefix("https://").or(url.strip_prefix("http://")) else {
-        return Some("it must start with `https://` or `http://`");
-    };
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-    let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
-        _ => (authority, None),
-    };
-    if host.is_empty() || host.contains(char::is_whitespace) {
-        Some("its host is empty or contains a space")
-    } else if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        Some("it has more than one port, or an IPv6 address without brackets")
-    } else if port.is_some_and(|port| port.parse::<NonZeroU16>().is_err()) {
-        Some("its port must be a number from 1 to 65535")
-    } else {
-        None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_url_needs_a_scheme_a_host_and_a_valid_port() {
-        for url in ["http://nas", "https://a.example:443/s3:x", "http://[::1]", "http://[::1]:3900/"] {
-            assert_eq!(http_url_problem(url), None, "{url}");
-        }
-        for (url, problem) in [
-            ("nas:3900", "must start with"),
-            ("http://", "host is empty"),
-            ("http://:3900", "host is empty"),
-            ("http://my nas", "a space"),
-            ("http://nas:3900:3900", "more than one port"),
-            ("http://fd00::1", "without brackets"),
-            ("http://nas:39o0", "must be a number"),
-            ("http://nas:390000", "must be a number"),
-            ("https://https://nas", "must be a number"),
-        ] {
-            assert!(http_url_problem(url).is_some_and(|text| text.contains(problem)), "{url}");
-        }
     }
 }

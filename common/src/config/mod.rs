@@ -16,6 +16,7 @@ mod environment;
 mod file;
 mod gateway;
 pub mod hosting;
+mod http_url;
 mod keys;
 mod known_keys;
 mod log;
