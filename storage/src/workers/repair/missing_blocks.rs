@@ -119,7 +119,7 @@ pub async fn lost(
         match unneeded(node, batch.to_vec()).await {
             Ok(blocks) => found.extend(blocks),
             Err(error) => {
-                tracing::warn!(%error, "cannot check whether objects need some missing blocks; will retry")
+                tracing::warn!(%error, "cannot check whether objects need some missing blocks; will retry");
             }
         }
     }
