@@ -78,6 +78,9 @@ def test_a_purge_deletes_only_lost_data_and_acknowledges_what_it_must_keep(own_c
     put(s3, "intact", SIZE, **CODED)
     purge = ["block", "purge", *blocks, "--yes"]
     assert "can be read" in command(cluster, *purge, code=1)
+    assert "nothing is purged" in command(cluster, *purge[:-1], code=1)
+    assert "check the hashes" in command(cluster, "block", "purge", "00" * 32, "--yes", code=0)
+    assert "64 hexadecimal digits" in command(cluster, "block", "purge", blocks[0][:16], code=2)
 
     # The node with the lowest ID would check the shares.
     away, *others = sorted(nodes, key=lambda node: str(node["node_id"]))

@@ -2,7 +2,7 @@
 
 use super::consent;
 use super::find::{confirm, require_exact_node};
-use super::report::{Report, ago, counted, format_secs};
+use super::report::{Report, ago, format_secs};
 use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use clap::{Args, Subcommand, ValueEnum};
@@ -11,20 +11,20 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
-use hayloft_common::terminal;
 use hayloft_proto::admin::{
-    BlockDetails, BlockError, BucketFeed, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
-    LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, NodeState, PerNode, PurgedBlocks,
-    RepairType, Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerList,
-    WorkerState,
+    BlockDetails, BlockError, Endpoint, GetBlockInfo, GetWorkerVariable, LaunchRepairOperation,
+    ListWorkersRequest, MetadataTrustPreview, PerNode, RepairType, Retried, RetryBlockResync, ScrubCommand,
+    SetWorkerVariable, Snapshot, Worker, WorkerList, WorkerState,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+mod affected;
+mod purge;
 mod verify;
 
 pub(super) use verify::verify;
@@ -141,6 +141,7 @@ pub enum BlockCommand {
     /// Show which nodes store a block or a fragment of it, and which objects reference it
     Info {
         /// The block's hash, 64 hexadecimal digits
+        #[arg(value_parser = parse_hash)]
         hash: Hash,
         #[command(flatten)]
         on: NodeSelector,
@@ -152,6 +153,7 @@ pub enum BlockCommand {
         #[arg(long, conflicts_with = "hashes", required_unless_present = "hashes")]
         all: bool,
         /// The blocks' hashes
+        #[arg(value_parser = parse_hash)]
         hashes: Vec<Hash>,
         #[command(flatten)]
         on: NodeSelector,
@@ -160,7 +162,7 @@ pub enum BlockCommand {
     /// that a lock or snapshot protects is kept, and its loss is acknowledged. Recovery points are not changed
     Purge {
         /// The blocks' hashes
-        #[arg(required = true)]
+        #[arg(required = true, value_parser = parse_hash)]
         hashes: Vec<Hash>,
         /// Confirm the permanent loss of data
         #[arg(long)]
@@ -421,102 +423,13 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             ))
         }
         BlockCommand::Purge { hashes, yes, recovery_key_file } => {
-            if !yes {
-                confirm(false, &purge_preview(client, hashes).await?)?;
-            }
-            let (json, purged) = consent::post::<PurgedBlocks>(
-                client,
-                (Endpoint::PurgeBlocks, None),
-                hashes,
-                recovery_key_file.as_deref(),
-            )
-            .await?;
-            let mut text = format!(
-                "{} purged: {} deleted, {} aborted.\n",
-                counted(purged.blocks_purged, "block"),
-                counted(purged.objects_deleted, "object"),
-                counted(purged.uploads_deleted, "upload")
-            );
-            if purged.versions_kept > 0 {
-                let _ = writeln!(
-                    text,
-                    "{} versions are kept by a lock or snapshot. They stay unreadable, and their loss is acknowledged.",
-                    purged.versions_kept
-                );
-            }
-            text += "Run `hayloft verify` to check for further losses, and to clear a failed verification.\n";
-            Ok(Report::new(json, text))
+            purge::purge(client, hashes, *yes, recovery_key_file.as_deref()).await
         }
     }
 }
 
-/// What a purge would delete, phrased to follow "this would" in the confirmation message.
-async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
-    let buckets = bucket_names(client).await;
-    let (mut keys, mut unreachable) = (BTreeSet::new(), unreachable_nodes(client).await);
-    let mut affected = BTreeSet::new();
-    for hash in hashes {
-        let request = GetBlockInfo { block_hash: *hash };
-        let responses: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
-        unreachable.extend(responses.error.keys().map(NodeId::short));
-        for reference in responses
-            .success
-            .into_values()
-            .flat_map(|info| info.versions)
-            .filter(|reference| !reference.ref_deleted)
-        {
-            let (BlockOwner::Object { bucket, key, .. }
-            | BlockOwner::Converted { bucket, key, .. }
-            | BlockOwner::Part { bucket, key, .. }) = reference.owner;
-            let id = bucket.to_string();
-            keys.insert(format!("`{}` in {}", printable(&key), printable(buckets.get(&id).unwrap_or(&id))));
-            affected.insert(id);
-        }
-    }
-    terminal::eprint(replica_advice(client, |id| affected.contains(id)).await);
-    let list = |names: BTreeSet<String>| {
-        if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
-    };
-    let caveat = if unreachable.is_empty() {
-        String::new()
-    } else {
-        format!(", although nodes that are down or split off may have the blocks ({})", list(unreachable))
-    };
-    Ok(format!(
-        "check that no node can read the {}, then delete every object that needs one ({}), or acknowledge its loss if a lock or snapshot keeps it{caveat}",
-        counted(hashes.len() as u64, "block"),
-        list(keys)
-    ))
-}
-
-/// Advice to repair from the replica, if an affected bucket is replicated. Empty if the token may not list feeds.
-async fn replica_advice(client: &Client, is_affected: impl Fn(&str) -> bool) -> &'static str {
-    let (_, feeds) =
-        client.get_as::<Vec<BucketFeed>>(Endpoint::ListBucketFeeds, &[]).await.unwrap_or_default();
-    let affected = feeds.iter().filter(|feed| is_affected(&feed.bucket_id.to_string()));
-    if affected.flat_map(|feed| &feed.subscribers).any(|subscriber| subscriber.replication.is_some()) {
-        "A replica may have these objects: first run `hayloft bucket repair`, which fetches them back. A purge never changes the replica.\n"
-    } else {
-        ""
-    }
-}
-
-/// The down or unreachable nodes, including former replicas, which `GetBlockInfo` does not query. Empty if the token may not read
-/// the cluster's health.
-async fn unreachable_nodes(client: &Client) -> BTreeSet<String> {
-    let nodes = client.cluster_health().await.into_iter().flat_map(|health| health.nodes);
-    nodes
-        .filter(|node| matches!(node.state, NodeState::Down | NodeState::Unreachable))
-        .map(|node| node.id.short())
-        .collect()
-}
-
-/// Names by bucket ID. Empty if the token may not list buckets; the report then shows the IDs.
-async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
-    let (_, buckets) = client.get_as::<Vec<_>>(Endpoint::ListBuckets, &[]).await.unwrap_or_default();
-    let name =
-        |bucket: BucketListItem| Some((bucket.id.to_string(), bucket.global_aliases.into_iter().next()?));
-    buckets.into_iter().filter_map(name).collect()
+fn parse_hash(text: &str) -> Result<Hash, &'static str> {
+    text.parse().map_err(|_| "a block's hash has 64 hexadecimal digits")
 }
 
 fn block_details(node: &str, info: &BlockDetails) -> String {

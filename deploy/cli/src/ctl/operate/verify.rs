@@ -1,6 +1,7 @@
 //! `hayloft verify`: starts a verification on the nodes, waits for it, and adds up their findings.
 
-use super::{Verify, bucket_names, get, post, replica_advice, report};
+use super::affected::{bucket_names, replica_advice};
+use super::{Verify, get, post, report};
 use crate::client::Client;
 use crate::ctl::progress::time_left;
 use crate::ctl::report::{ProgressLine, Report, counted};
