@@ -114,6 +114,26 @@ async fn a_clock_that_jumps_between_renewals_fails_no_upload() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_clock_jump_does_not_shorten_the_time_for_which_renewals_may_fail() {
+    // The outage covers the first renewal after the jump, or the second.
+    for outage_begins in [8 * MINUTE, 13 * MINUTE] {
+        let (world, data) = (world(8), noise(3000, 8));
+        let (watch, stopping) = (world.watch.clone(), world.stopping.clone());
+        world.watch.env().spawn("clock jump and outage", async move {
+            tokio::time::sleep(7 * MINUTE).await;
+            watch.forward(Duration::ZERO, 600 * MINUTE);
+            tokio::time::sleep(outage_begins.saturating_sub(7 * MINUTE)).await;
+            stopping.no_references.store(true, Ordering::SeqCst);
+            tokio::time::sleep(4 * MINUTE).await;
+            stopping.no_references.store(false, Ordering::SeqCst);
+        });
+        world.slow_put(&data, 25 * MINUTE, || ()).await.unwrap();
+        world.store.give_up_uncommitted();
+        world.check(&data).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_version_whose_blocks_are_gone_is_not_committed() {
     let world = world(1);
     let old = noise(2000, 1);

@@ -18,6 +18,7 @@ pub mod read;
 mod read_ahead;
 pub(crate) mod receive;
 pub(crate) mod references;
+pub(crate) mod renewals;
 mod restore;
 pub(crate) mod rewrite;
 mod sequences;

@@ -9,7 +9,7 @@
 //! so the upload ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last
 //! blocks are in flight.
 //!
-//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload is
+//! Nothing is visible until the version is committed. Block references are renewed every few minutes, so that a slow upload is
 //! not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in flight, and
 //! garbage collection later removes what was stored. If the cluster is full, the references are deleted at once.
 
@@ -22,6 +22,7 @@ use super::client_speed::ClientSpeed;
 use super::digest::{Digester, Digests};
 use super::part_order::OrderedPart;
 use super::references::{ReferencedBlocks, Referrer};
+use super::renewals::Renewals;
 use crate::error::{DomainError, DomainResult};
 use crate::limits::{MIN_PUT_WINDOW, OFFLOAD_BYTES};
 use crate::rows::dual_instant::DualInstant;
@@ -36,12 +37,10 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
 use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
-use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
 use hayloft_proto::transport::flow_control::Direction::Upload;
 use hayloft_proto::transport::flow_control::window::Transfer;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Where a received body is stored.
@@ -134,10 +133,7 @@ struct Receiver<'a> {
     digester: Digester<'a>,
     entries: Vec<BlockEntry>,
     has_manifest: bool,
-    /// A lower bound on when the references of stored blocks were last written or renewed.
-    since: DualInstant,
-    /// The next renewal, by `Env::now`.
-    renew_at: Duration,
+    renewals: Renewals,
     speed: ClientSpeed,
     order: Option<OrderedPart<'a>>,
 }
@@ -161,8 +157,7 @@ pub(crate) async fn receive(
         digester: Digester::new(blocks, target.algorithm),
         entries: Vec::new(),
         has_manifest: false,
-        since: DualInstant::now(&blocks.rows.env),
-        renew_at: blocks.rows.env.now() + HEARTBEAT,
+        renewals: Renewals::begin(&blocks.rows.env),
         speed: ClientSpeed::new(blocks.config.block_size),
         order: match target.owner {
             BlockOwner::Part { upload, number, .. } if checks.lacks_keep_alive => {
@@ -266,7 +261,7 @@ impl<'a> Receiver<'a> {
                     Box::pin(self.send(buffer.take(), false)).await?;
                 }
             }
-            let until_renewal = self.renew_at.saturating_sub(self.blocks.rows.env.now());
+            let until_renewal = self.renewals.time_until_due(&self.blocks.rows.env);
             // Skip the read if the renewal is due. An expired timeout still polls the body first, so an always-ready body would
             // postpone the renewal indefinitely.
             if until_renewal.is_zero() {
@@ -293,16 +288,9 @@ impl<'a> Receiver<'a> {
             let sent = &self.sends.sent;
             self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
         };
-        // The renewal skips blocks in flight, so `since` must not advance past the start of the oldest send.
-        let oldest = self.sends.oldest();
-        let blocks = self.blocks.clone();
-        let renewal = blocks.renew(self.target.referrer(), &stored, self.since);
-        let renewed = while_sending(&mut self.sends, renewal).await??;
-        self.renew_at = blocks.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-        if let Some(since) = renewed {
-            self.since = oldest.map_or(since, |oldest| oldest.min(since));
-        }
-        Ok(())
+        let renewal =
+            self.blocks.renew(self.target.referrer(), &stored, self.sends.oldest(), &mut self.renewals);
+        while_sending(&mut self.sends, renewal).await?
     }
 
     /// Encodes and sends a block.
@@ -421,7 +409,7 @@ impl<'a> Receiver<'a> {
             digests,
             Content::Blocks(ReferencedBlocks {
                 blocks: std::mem::take(&mut self.entries),
-                since: self.since,
+                renewals: self.renewals,
             }),
         ))
     }
@@ -444,8 +432,8 @@ impl Blocks {
         referrer: Referrer<'_>,
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> DomainResult<ReferencedBlocks> {
-        let since = DualInstant::now(&self.rows.env);
+        let renewals = Renewals::begin(&self.rows.env);
         self.put_block(referrer, entry.hash, envelope).await?;
-        Ok(ReferencedBlocks { blocks: vec![entry], since })
+        Ok(ReferencedBlocks { blocks: vec![entry], renewals })
     }
 }

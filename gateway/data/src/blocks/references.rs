@@ -6,6 +6,7 @@
 
 use super::Blocks;
 use super::budget::hold;
+use super::renewals::Renewals;
 use crate::error::{DomainError, DomainResult};
 use crate::limits::{BLOCK_REWRITE_CONCURRENCY, REFER_BATCH};
 use crate::rows::all;
@@ -22,7 +23,6 @@ use hayloft_common::schema::{
     BlockEntry, BlockOwner, BlockRefRow, ManifestRow, StorageClass, placement_hash_of,
     placement_hash_of_block,
 };
-use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::collections::BTreeMap;
 
@@ -38,14 +38,13 @@ pub(crate) struct Referrer<'a> {
 #[derive(Clone)]
 pub(crate) struct ReferencedBlocks {
     pub(crate) blocks: Vec<BlockEntry>,
-    /// A lower bound on when each reference was last written or renewed.
-    pub(crate) since: DualInstant,
+    pub(crate) renewals: Renewals,
 }
 
 impl ReferencedBlocks {
     /// Whether the version may be committed unchanged: no node can have begun to delete its references.
     pub(crate) fn is_fresh(&self, env: &Env) -> bool {
-        self.blocks.is_empty() || self.since.age(env) <= COMMIT_MAX_AGE
+        self.blocks.is_empty() || self.renewals.is_fresh(env)
     }
 }
 
@@ -209,31 +208,30 @@ impl Blocks {
         self.put_block(referrer, entry.hash, hold(envelope, claim)).await
     }
 
-    /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or `None` if the renewal should be
-    /// retried soon. References that were too old to commit stay so.
+    /// Renews the references of an uncommitted version, and schedules the next renewal or a retry. `oldest_send` is when the first of its further
+    /// blocks that are still in flight was sent.
     pub(super) async fn renew(
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-        since: DualInstant,
-    ) -> DomainResult<Option<DualInstant>> {
-        let began = DualInstant::now(&self.rows.env);
+        oldest_send: Option<DualInstant>,
+        renewals: &mut Renewals,
+    ) -> DomainResult<()> {
+        let env = &self.rows.env;
+        let began = DualInstant::now(env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
             Ok(under_replicated) => self.re_replicate_blocks(self, referrer, under_replicated).await,
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
             Err(error) => return Err(renewal_failed(&error.into())),
         };
-        let age = since.age(&self.rows.env);
         match renewed {
-            // Nodes may have begun to collect the references, or the wall clock has only jumped. The commit finds out, under a new id.
-            Ok(()) if age > COMMIT_MAX_AGE => Ok(Some(began.expired())),
-            Ok(()) => Ok(Some(began)),
-            Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
-            Err(error) => {
+            Ok(()) => renewals.succeeded(env, oldest_send.map_or(began, |sent| sent.min(began))),
+            Err(error) if error.is_retryable() && renewals.retry(env) => {
                 tracing::warn!(%error, "cannot renew the block references of an upload; will retry");
-                Ok(None)
             }
+            Err(error) => return Err(renewal_failed(&error)),
         }
+        Ok(())
     }
 
     /// Awaits `work` while the references of an uncommitted version are renewed.
@@ -243,16 +241,13 @@ impl Blocks {
         referenced: &mut ReferencedBlocks,
         work: impl Future<Output = DomainResult<T>>,
     ) -> DomainResult<T> {
+        let ReferencedBlocks { blocks, renewals } = referenced;
         let heartbeat = async {
-            let mut pause = HEARTBEAT.saturating_sub(referenced.since.age(&self.rows.env));
             loop {
-                tokio::time::sleep(pause).await;
-                let renewed = match self.renew(referrer, &referenced.blocks, referenced.since).await {
-                    Ok(renewed) => renewed,
-                    Err(error) => return error,
-                };
-                pause = if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-                referenced.since = renewed.unwrap_or(referenced.since);
+                tokio::time::sleep(renewals.time_until_due(&self.rows.env)).await;
+                if let Err(error) = self.renew(referrer, blocks, None, renewals).await {
+                    return error;
+                }
             }
         };
         tokio::select! { biased;
@@ -267,10 +262,10 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: Vec<BlockEntry>,
     ) -> DomainResult<ReferencedBlocks> {
-        let since = DualInstant::now(&self.rows.env);
+        let renewals = Renewals::begin(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (under_replicated, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
-        let mut referenced = ReferencedBlocks { blocks, since };
+        let mut referenced = ReferencedBlocks { blocks, renewals };
         self.re_replicate(referrer, &mut referenced, under_replicated).await?;
         Ok(referenced)
     }

@@ -5,12 +5,10 @@
 
 use super::Blocks;
 use super::references::{ReferencedBlocks, Referrer};
+use super::renewals::Renewals;
 use crate::error::DomainResult;
-use crate::rows::dual_instant::DualInstant;
 use crate::store::RefPurpose;
 use hayloft_common::schema::BlockEntry;
-use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
-use std::time::Duration;
 
 const CHUNK: usize = 16;
 
@@ -22,10 +20,10 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
     ) -> DomainResult<ReferencedBlocks> {
-        let mut referenced = ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) };
-        let mut renew_at = self.rows.env.now() + HEARTBEAT;
+        let mut referenced =
+            ReferencedBlocks { blocks: Vec::new(), renewals: Renewals::begin(&self.rows.env) };
         for chunk in blocks.chunks(CHUNK) {
-            let adopted = self.adopt_chunk(past, referrer, &mut referenced, &mut renew_at, chunk).await;
+            let adopted = self.adopt_chunk(past, referrer, &mut referenced, chunk).await;
             referenced.blocks.extend(chunk);
             // Nodes would report a referenced block that none of them has as lost.
             adopted.inspect_err(|_| self.abandon(referrer, &referenced.blocks))?;
@@ -39,13 +37,10 @@ impl Blocks {
         past: &Self,
         referrer: Referrer<'_>,
         earlier: &mut ReferencedBlocks,
-        renew_at: &mut Duration,
         chunk: &[BlockEntry],
     ) -> DomainResult<()> {
-        if self.rows.env.now() >= *renew_at {
-            let renewed = self.renew(referrer, &earlier.blocks, earlier.since).await?;
-            *renew_at = self.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-            earlier.since = renewed.unwrap_or(earlier.since);
+        if earlier.renewals.is_due(&self.rows.env) {
+            self.renew(referrer, &earlier.blocks, None, &mut earlier.renewals).await?;
         }
         let permits = self.restoring.acquire_many(chunk.len() as u32).await;
         let lacking = self.write_references(referrer, chunk, RefPurpose::Restore(referrer.class)).await?;

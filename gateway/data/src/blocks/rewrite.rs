@@ -11,9 +11,9 @@ use super::piece::Piece;
 use super::read::Fetch;
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
+use super::renewals::Renewals;
 use crate::error::{DomainError, DomainResult};
 use crate::limits::{MIN_PUT_WINDOW, OFFLOAD_BYTES};
-use crate::rows::dual_instant::DualInstant;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -21,7 +21,6 @@ use hayloft_common::block;
 use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::BlockEntry;
-use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
 use hayloft_proto::transport::flow_control::Direction::Upload;
 use hayloft_proto::transport::flow_control::window::Transfer;
 use std::sync::Arc;
@@ -83,15 +82,15 @@ impl Blocks {
         let (list, gaps) = plan(pieces, |entry| keeps_key && entry.key.is_some() == encrypt);
         let gaps: Vec<Piece> = gaps.into_iter().map(|piece| piece.unmasked(source_key)).collect();
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
-        let began = DualInstant::now(&self.rows.env);
+        let renewals = Renewals::begin(&self.rows.env);
         let references = self.add_references(to.referrer, &shared);
         let (under_replicated, stored) =
-            tokio::try_join!(references, self.rewrite_pieces(to, encrypt, &gaps, &shared, began))?;
+            tokio::try_join!(references, self.rewrite_pieces(to, encrypt, &gaps, &shared, renewals))?;
         let mut new = stored.blocks.into_iter();
         let blocks: Vec<BlockEntry> =
             list.into_iter().filter_map(|shared| shared.or_else(|| new.next())).collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
-        let mut referenced = ReferencedBlocks { blocks, since: stored.since };
+        let mut referenced = ReferencedBlocks { blocks, renewals: stored.renewals };
         self.re_replicate(to.referrer, &mut referenced, under_replicated).await?;
         Ok(referenced)
     }
@@ -103,36 +102,33 @@ impl Blocks {
         plain: Bytes,
     ) -> DomainResult<ReferencedBlocks> {
         if plain.is_empty() {
-            return Ok(ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) });
+            return Ok(ReferencedBlocks { blocks: Vec::new(), renewals: Renewals::begin(&self.rows.env) });
         }
         let encoded = self.encode_block(to, self.encrypts(to.customer_key), 0, plain).await?;
         self.store_encoded(to.referrer, encoded).await
     }
 
-    /// Stores each piece as a new block. Meanwhile renews the references to the new blocks and to `shared`, all written after `since`.
+    /// Stores each piece as a new block. Meanwhile renews the references to the new blocks and to `shared`.
     async fn rewrite_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
         encrypt: bool,
         pieces: &[Piece],
         shared: &[BlockEntry],
-        mut since: DualInstant,
+        mut renewals: Renewals,
     ) -> DomainResult<ReferencedBlocks> {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
-        let mut renew_at = env.now() + HEARTBEAT;
         let mut window = self.start_transfer(Upload, MIN_PUT_WINDOW);
         let mut calls = FuturesOrdered::new();
         while blocks.len() < pieces.len() {
             // Renew only with no transfers in flight: the renewal must cover every started block, and may need the transfers' memory.
-            if calls.is_empty() && env.now() >= renew_at {
+            if calls.is_empty() && renewals.is_due(env) {
                 let referenced = [shared, blocks.as_slice()].concat();
-                let renewed = self.renew(to.referrer, &referenced, since).await?;
-                renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-                since = renewed.unwrap_or(since);
+                self.renew(to.referrer, &referenced, None, &mut renewals).await?;
             }
             while let Some(piece) = pieces.get(blocks.len() + calls.len())
-                && (calls.is_empty() || env.now() < renew_at)
+                && (calls.is_empty() || !renewals.is_due(env))
                 && self.can_rewrite(&window, calls.len(), piece)
             {
                 let position = blocks.len() + calls.len();
@@ -149,7 +145,7 @@ impl Blocks {
             }
             blocks.extend(calls.next().await.transpose()?);
         }
-        Ok(ReferencedBlocks { blocks, since })
+        Ok(ReferencedBlocks { blocks, renewals })
     }
 
     /// Whether another rewrite may start. Also requires spare memory for those in flight, which may not have claimed theirs yet.

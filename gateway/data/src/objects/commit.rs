@@ -30,13 +30,13 @@ use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, EncodedBlock};
 use crate::blocks::references::{ReferencedBlocks, Referrer};
+use crate::blocks::renewals::Renewals;
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::{DomainError, DomainResult};
 use crate::feed::{Change, ChangeKind, Outbox};
 use crate::rows::Rows;
 use crate::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use crate::rows::dual_instant::DualInstant;
 use crate::rows::read::Consistency;
 use crate::store::{Put, SingleBlockWrite, StoreError, row_bytes};
 use hayloft_common::id::VersionId;
@@ -345,7 +345,7 @@ impl Objects {
         EncodedBlock { entry, envelope }: EncodedBlock,
     ) -> DomainResult<Option<Refused>> {
         let env = self.rows.env.clone();
-        let referenced = ReferencedBlocks { blocks: vec![entry], since: DualInstant::now(&env) };
+        let referenced = ReferencedBlocks { blocks: vec![entry], renewals: Renewals::begin(&env) };
         prepared.referenced = Some(ReferencedBlocks { blocks: vec![entry], ..referenced });
         let is_fresh = Arc::new(move || referenced.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);

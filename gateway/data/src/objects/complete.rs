@@ -30,11 +30,11 @@ use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{combine, composite, multipart_etag};
 use crate::blocks::receive::Content;
 use crate::blocks::references::{ReferencedBlocks, Referrer};
+use crate::blocks::renewals::Renewals;
 use crate::control::types::VersioningMode;
 use crate::error::{DomainError, DomainResult};
 use crate::feed::ChangeKind;
 use crate::rows::all;
-use crate::rows::dual_instant::DualInstant;
 use crate::rows::precondition::Condition;
 use crate::rows::read::Consistency;
 use hayloft_common::boxed;
@@ -93,13 +93,13 @@ fn completed_result(
     }))
 }
 
-/// Parts whose blocks were given references for `version` speculatively, no earlier than `since`.
+/// Parts whose blocks were given references for `version` speculatively.
 struct SpeculativeRefs {
     version: VersionId,
     parts: BTreeMap<u16, CachedPart>,
     /// The blocks of these parts that are under-replicated and must be stored again.
     under_replicated: Vec<BlockEntry>,
-    since: DualInstant,
+    renewals: Renewals,
 }
 
 impl SpeculativeRefs {
@@ -421,8 +421,8 @@ impl Objects {
     }
 
     fn no_speculative_refs(&self, version: VersionId) -> SpeculativeRefs {
-        let since = DualInstant::now(&self.rows.env);
-        SpeculativeRefs { version, parts: BTreeMap::new(), under_replicated: Vec::new(), since }
+        let renewals = Renewals::begin(&self.rows.env);
+        SpeculativeRefs { version, parts: BTreeMap::new(), under_replicated: Vec::new(), renewals }
     }
 
     /// Lists the object's blocks in order, adds the references that `speculative` lacks, and writes manifest rows if the list
@@ -459,7 +459,7 @@ impl Objects {
         let manifest = self.blocks.write_manifest_if_long(version, &blocks);
         let (under_replicated, ()) =
             tokio::try_join!(self.blocks.add_references(referrer, &unreferenced), manifest)?;
-        let mut referenced = ReferencedBlocks { blocks, since: speculative.since };
+        let mut referenced = ReferencedBlocks { blocks, renewals: speculative.renewals };
         self.blocks
             .re_replicate(
                 referrer,

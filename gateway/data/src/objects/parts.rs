@@ -27,9 +27,9 @@ use crate::blocks::encrypt::inline_bytes;
 use crate::blocks::read::pieces;
 use crate::blocks::receive::{Content, Target, receive};
 use crate::blocks::references::{ReferencedBlocks, Referrer};
+use crate::blocks::renewals::Renewals;
 use crate::blocks::rewrite::Destination;
 use crate::error::{DomainError, DomainResult};
-use crate::rows::dual_instant::DualInstant;
 use crate::rows::read::Consistency;
 use crate::store::{WriteOutcome, row_bytes};
 use bytes::Bytes;
@@ -175,7 +175,7 @@ impl Objects {
             Content::Blocks(referenced) => Ok(referenced),
             Content::SingleBlock(block) => self.blocks.store_encoded(target.referrer(), block).await,
             Content::Inline(_) => {
-                Ok(ReferencedBlocks { blocks: Vec::new(), since: DualInstant::now(&self.rows.env) })
+                Ok(ReferencedBlocks { blocks: Vec::new(), renewals: Renewals::begin(&self.rows.env) })
             }
         }
     }
