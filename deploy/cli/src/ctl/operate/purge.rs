@@ -72,8 +72,10 @@ async fn preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<()> {
             affected.insert(id);
         }
     }
-    if keys.is_empty() {
+    if keys.is_empty() && unreachable.is_empty() {
         errln!("{NO_REFERENCES}");
+    } else if keys.is_empty() {
+        errln!("The nodes that answered know of no object or upload that needs these blocks.");
     } else {
         errln!("These objects need the blocks: {}.", Vec::from_iter(keys).join(", "));
         errln!(
