@@ -13,10 +13,6 @@ impl Route {
             (kind, _) => format!("{kind:?}").to_lowercase(),
         }
     }
-
-    pub(super) fn is_met_by(&self, seen: &Self) -> bool {
-        self.kind == seen.kind && (self.via.is_none() || self.via == seen.via)
-    }
 }
 
 impl Topology {
@@ -28,6 +24,17 @@ impl Topology {
         self.routes
             .iter()
             .find(|route| route.from == self.hosts[from].name && route.to == self.hosts[to].name)
+    }
+
+    /// Whether a route that was `seen` counts as the `expected` one. If the two directions of a pair have different bridges, either will do: both
+    /// directions use the same links to a bridge, so no cut moves only one of them.
+    pub(super) fn accepts_route(&self, expected: &Route, seen: &Route) -> bool {
+        let is_way_back = |route: &Route| route.from == expected.to && route.to == expected.from;
+        let is_bridge_back = self
+            .routes
+            .iter()
+            .any(|route| is_way_back(route) && route.via.is_some() && route.via == seen.via);
+        expected.kind == seen.kind && (expected.via.is_none() || expected.via == seen.via || is_bridge_back)
     }
 
     fn route_kind(&self, from: usize, to: usize) -> Option<RouteKind> {
@@ -185,6 +192,24 @@ mod tests {
             [((0, 2), true), ((0, 3), false), ((2, 3), false), ((3, 2), false)]
         );
         assert_eq!(topology.pairs_that_need("lyon"), []);
+    }
+
+    #[test]
+    fn a_pair_with_two_bridges_may_use_either_in_both_directions() {
+        let mut topology = Topology::parse(FILE).unwrap();
+        let route = |from: &str, to: &str, via: &str| Route {
+            from: from.into(),
+            to: to.into(),
+            kind: RouteKind::Bridged,
+            via: Some(via.into()),
+        };
+        topology.routes = vec![route("a", "b", "x"), route("b", "a", "y"), route("c", "b", "x")];
+        for (expected, via, is_accepted) in [(0, "x", true), (0, "y", true), (0, "z", false), (2, "y", false)]
+        {
+            let expected = &topology.routes[expected];
+            let seen = route(&expected.from, &expected.to, via);
+            assert_eq!(topology.accepts_route(expected, &seen), is_accepted, "{} via {via}", expected.from);
+        }
     }
 
     #[test]

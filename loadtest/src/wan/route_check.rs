@@ -50,7 +50,9 @@ fn differences(topology: &Topology, hosts: &BTreeMap<&str, usize>, listed: &[Lis
                 Some(entry) => (RouteKind::Bridged, name(&entry.via).cloned()),
             };
             let seen = Route { kind, via, ..expected.clone() };
-            if !expected.is_met_by(&seen) && found.iter().all(|other: &Difference| other.seen != seen) {
+            if !topology.accepts_route(expected, &seen)
+                && found.iter().all(|other: &Difference| other.seen != seen)
+            {
                 found.push(Difference { expected: expected.clone(), seen });
             }
         }
