@@ -13,6 +13,7 @@
 //!   too.
 //! - A disk that has received no record since the last advance loses its checkpoint. An idle node therefore writes nothing, and a node
 //!   that shut down cleanly has nothing to replay.
+//! - Compaction moves the checkpoint past a segment before it removes that. A disk that ends before its checkpoint has therefore lost records.
 
 use crate::blocks::{BlockStore, DiskId, Location, StoredRedo};
 use crate::commit::Job;
@@ -65,6 +66,8 @@ enum CheckpointState {
 pub struct Checkpoints {
     disks: Mutex<BTreeMap<DiskId, CheckpointState>>,
     round: Mutex<Round>,
+    /// Held during an update, so that an earlier position never overwrites a later one.
+    pub(crate) updating: tokio::sync::Mutex<()>,
 }
 
 /// The puts that started since the checkpoints last advanced. Each holds a sender, so the channel closes when all have finished.

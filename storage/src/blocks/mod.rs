@@ -34,6 +34,7 @@ mod pack;
 pub mod place;
 mod plain;
 mod preallocation;
+mod read_failures;
 mod reconfigure;
 mod retained;
 mod returns;
@@ -115,17 +116,13 @@ struct Inner {
     /// See [`BlockStore::file_losses`].
     file_losses: AtomicU64,
     has_refused: AtomicBool,
-    /// Blocks that a disk failed to read lately.
-    unreadable: Mutex<BTreeSet<Hash>>,
+    read_failures: read_failures::ReadFailures,
     small_objects: small_objects::Sizes,
     counted: AtomicBool,
     is_retaining: AtomicBool,
     retained_changes: AtomicU64,
     metrics: OnceLock<BlockMetrics>,
 }
-
-/// The maximum number of blocks remembered as unreadable.
-const MAX_UNREADABLE: usize = 1 << 16;
 
 /// The blocks of this node. Cheap to clone.
 #[derive(Clone)]
@@ -183,7 +180,6 @@ impl BlockStore {
         }
         let disks = RwLock::new(Disks { volumes, absent, retired: Vec::new() });
         let file_losses = AtomicU64::new(0);
-        let unreadable = Mutex::default();
         let counted = AtomicBool::new(false);
         let metrics = OnceLock::new();
         Ok(Self(Arc::new(Inner {
@@ -194,7 +190,7 @@ impl BlockStore {
             inventory: Mutex::default(),
             file_losses,
             has_refused: AtomicBool::new(false),
-            unreadable,
+            read_failures: read_failures::ReadFailures::default(),
             small_objects: small_objects::Sizes::default(),
             counted,
             is_retaining: AtomicBool::new(false),
@@ -280,6 +276,11 @@ impl BlockStore {
     pub async fn get(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let began = self.0.env.now();
         let read = self.read(hash, location).await;
+        match read {
+            Ok(_) => drop(self.0.read_failures.clear(hash)),
+            Err(BlockError::Io { .. }) => self.0.read_failures.record(*hash),
+            Err(_) => {}
+        }
         if let (Some(metrics), Ok(envelope)) = (self.0.metrics.get(), &read) {
             metrics.bytes_read.inc_by(envelope.len() as u64);
             metrics.read_duration.observe(self.0.env.now().saturating_sub(began).as_secs_f64());
@@ -304,14 +305,7 @@ impl BlockStore {
             return read;
         }
         let (reads, block, location) = (volume.reads.clone(), *hash, *location);
-        let read = self.blocking_with_permit(reads, move || volume.read(&block, &location)).await;
-        if matches!(read, Err(BlockError::Io { .. })) {
-            let mut unreadable = self.0.unreadable.lock();
-            if unreadable.len() < MAX_UNREADABLE {
-                unreadable.insert(*hash);
-            }
-        }
-        read
+        self.blocking_with_permit(reads, move || volume.read(&block, &location)).await
     }
 
     /// Reads only a range of an uncompressed, whole block. After `None`, the caller must use [`Self::get`], which reports the cause.
@@ -351,16 +345,6 @@ impl BlockStore {
             Ok(found.map(|(file, at, header)| (file, at, header.len, header.payload_crc)))
         })
         .await
-    }
-
-    /// Whether a read of this block recently failed with an I/O error.
-    pub(crate) fn has_failed_read(&self, hash: &Hash) -> bool {
-        self.0.unreadable.lock().contains(hash)
-    }
-
-    /// Whether a read of this block recently failed with an I/O error. Clears that record, so the caller must write the block again.
-    pub fn take_unreadable(&self, hash: &Hash) -> bool {
-        self.0.unreadable.lock().remove(hash)
     }
 
     /// Whether a location's disk is online and readable. Does no I/O. A put may be deduplicated against an existing index entry only if
@@ -517,16 +501,20 @@ impl BlockStore {
     ) -> Result<Location, BlockError> {
         let queue_space = reserve_queue_space(volume, envelope.len()).await?;
         // Fragments are always packed: a file is named by the block's hash, so it would overwrite the whole copy before the index is updated.
-        if self.packs(envelope.len()) || !redo.is_empty() || fragment::index_of(&envelope).is_some() {
-            return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
-        }
-        let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        let target = volume.clone();
-        self.blocking(move || {
-            let (_queue_space, _permit) = (queue_space, permit);
-            target.write_plain(purpose, hash, &envelope)
-        })
-        .await
+        let location =
+            if self.packs(envelope.len()) || !redo.is_empty() || fragment::index_of(&envelope).is_some() {
+                self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await?
+            } else {
+                let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
+                let target = volume.clone();
+                self.blocking(move || {
+                    let (_queue_space, _permit) = (queue_space, permit);
+                    target.write_plain(purpose, hash, &envelope)
+                })
+                .await?
+            };
+        self.0.read_failures.clear(&hash);
+        Ok(location)
     }
 
     async fn put_packed(

@@ -201,8 +201,8 @@ impl BlockStore {
             return false;
         };
         let len = volume.disk.open(&segment_path(segment), Access::Read).and_then(|file| file.len());
-        // The end of a disk may be the start of a segment that does not exist yet.
-        len.unwrap_or(HEADER as u64) < u64::from(offset) + u64::from(position.len)
+        // The end of a disk may be the start of a segment that does not exist yet, or whose header a crash has lost.
+        len.unwrap_or(0).max(HEADER as u64) < u64::from(offset) + u64::from(position.len)
     }
 
     /// Prepares the disks for shutdown by truncating unused preallocated space. No put may follow. Blocks its thread.

@@ -86,8 +86,13 @@ impl BlockStore {
     /// After an I/O error, tells a bad sector in a block's record from a failing or absent disk.
     pub(crate) async fn has_bad_sector(&self, hash: Hash, location: Location) -> Result<bool, BlockError> {
         let Ok(volume) = self.volume(&location) else { return Ok(false) };
-        self.blocking_with_permit(volume.reads.clone(), move || Ok(volume.has_bad_sector(&hash, &location)))
-            .await
+        let reads = volume.reads.clone();
+        let is_bad =
+            self.blocking_with_permit(reads, move || Ok(volume.has_bad_sector(&hash, &location))).await?;
+        if is_bad {
+            self.0.read_failures.record_bad_sector(hash, location);
+        }
+        Ok(is_bad)
     }
 
     /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.

@@ -349,12 +349,17 @@ impl Service {
         if has_bad_sector { Err(RpcError::remote(RemoteCode::Corrupt, error.to_string())) } else { Ok(read?) }
     }
 
-    /// Reports this node's readable share of each block.
+    /// Reports this node's readable share of each block. A copy with a bad sector stays in the index, but no caller may wait for it.
     pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
-            let held = |block: &Hash| Ok(node.blocks.held(indexed_location(&*view, block)?));
+            let held = |block: &Hash| {
+                let location = indexed_location(&*view, block)?;
+                Ok(node
+                    .blocks
+                    .held(location.filter(|at| !node.blocks.store.has_known_bad_sector(block, *at))))
+            };
             message.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
         reply(&HaveBlocksReply::of(&shares.await?))

@@ -152,7 +152,7 @@ impl Service {
             metadata_writable: !rows.engine.is_poisoned() && has_metadata_space,
             used_bytes,
             peers: peers.collect(),
-            lost_blocks: self.background.block_work.lost().len() as u64,
+            lost_blocks: self.background.block_work.data_loss_count() as u64,
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
             is_catching_up: self.background.sync.is_catching_up(),
             verify_problems: self.background.verification.problems(),

@@ -6,6 +6,7 @@
 
 mod block_index;
 mod downloads;
+mod last_copies;
 mod nodes;
 mod references;
 mod simulator;
@@ -18,6 +19,7 @@ use super::net::HostId;
 use super::quiet::{MINUTE, QuietCluster, SECOND};
 use super::world::{HostStatus, World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
+use hayloft_gateway::admin::health::{Monitor, assess};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -61,6 +63,27 @@ pub(super) async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
     };
     manager.stage(add).await.unwrap();
     manager.apply(2).await.unwrap();
+}
+
+/// Applies the layout `version`, in which `new` has the place of `old` in zone 0.
+async fn replace_node(world: &World, old: HostId, new: HostId, version: u64) {
+    let manager = world.running_gateway(0).unwrap().layout;
+    let replace = |staged: &mut StagedChanges, stamp| {
+        staged.stage_role(world.id(old), None, stamp);
+        staged.stage_role(world.id(new), Some(role(0, 1 << 40)), stamp);
+    };
+    manager.stage(replace).await.unwrap();
+    manager.apply(version).await.unwrap();
+}
+
+/// Whether the cluster's status reports lost data.
+async fn reports_lost_blocks(ctx: &SimContext) -> bool {
+    let problems = ctx.call(0, |daemon| async move {
+        let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
+        monitor.poll_nodes().await;
+        Ok(assess(&monitor.facts()).problems)
+    });
+    problems.await.unwrap().iter().any(|problem| problem.contains("no good copy"))
 }
 
 pub(super) async fn wait_for_second_layout(world: &World) {

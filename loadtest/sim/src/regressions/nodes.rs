@@ -13,6 +13,9 @@ use hayloft_common::layout::may_advance;
 use hayloft_common::schema::TableId;
 use hayloft_loadtest_core::history::State;
 use hayloft_proto::admin::{Endpoint, PerNode, Verification};
+use hayloft_storage::blocks::format::segment_path;
+use hayloft_storage::recovery;
+use hayloft_storage::workers::disks::compaction;
 use serde_json::json;
 use std::collections::BTreeSet;
 use tokio::time::sleep;
@@ -44,6 +47,28 @@ fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
         .await;
         world.crash(2, true, 0);
         assert!(matches!(ctx.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+    });
+}
+
+/// A disk without the latest metadata mirror, such as a new one, makes the node check whether its disks were rolled back.
+#[test]
+fn a_crash_right_after_a_compaction_is_not_mistaken_for_a_rollback() {
+    scenario(|ctx| async move {
+        let (world, background) = (&ctx.world, ctx.world.background(0).unwrap());
+        background.recovery.enable().await.unwrap();
+        background.recovery.take_point().await.unwrap();
+        sleep(MINUTE).await;
+        assert!(ctx.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
+        let has_segment = || world.disk(0, 0).files().contains(&segment_path(1));
+        assert!(has_segment());
+        compaction::start(&background).await.unwrap();
+        drop(background);
+        wait_until("the segment is removed", 2 * SECOND, || !has_segment()).await;
+        world.crash(0, true, 0);
+        world.disk(0, 0).wipe_dir(recovery::DIRECTORY);
+        world.start(0);
+        sleep(SECOND).await;
+        assert!(is_serving(world, 0));
     });
 }
 

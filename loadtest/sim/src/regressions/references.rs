@@ -1,7 +1,7 @@
 //! Regression tests for collecting the block references of uploads that never committed. A reference must be collected once `uncommitted_age` has
 //! passed since its last renewal.
 
-use super::{SECOND, scenario_with, wait_until};
+use super::{SECOND, reports_lost_blocks, scenario, scenario_with, wait_until};
 use crate::clients::{BUCKET, SimContext};
 use crate::inspect;
 use crate::knobs::Knobs;
@@ -118,5 +118,18 @@ fn a_references_age_is_not_reset_when_replicas_disagree_on_its_version() {
         assert_eq!(queued_times(world), before, "the first node still holds the version");
         store(world, 0, &tombstone).await;
         assert_collected_within(world, MARGIN).await;
+    });
+}
+
+#[test]
+fn a_lost_block_of_a_failed_upload_is_not_reported_as_lost_data() {
+    scenario(|ctx| async move {
+        let world = &ctx.world;
+        add_reference(&ctx, &[0, 1, 2], UNCOMMITTED).await;
+        let has_searched = |host| !world.background(host).unwrap().block_work.lost().is_empty();
+        wait_until("all nodes search for the block", MARGIN, || world.storage_hosts().all(has_searched))
+            .await;
+        sleep(MARGIN).await;
+        assert!(!reports_lost_blocks(&ctx).await);
     });
 }

@@ -2,7 +2,7 @@
 //! advances each disk's checkpoint, and at startup the records after the checkpoints are replayed.
 
 use super::staged_rows;
-use crate::blocks::StoredRedo;
+use crate::blocks::{DiskAddress, DiskId, Location, StoredRedo};
 use crate::commit::{CommitError, Job};
 use crate::meta::{Batch, Space};
 use crate::node::{Node, index_entry};
@@ -37,6 +37,7 @@ pub fn watch(node: &Arc<Node>) {
 
 /// Advances the checkpoints of active disks and removes those of idle ones. With `remove_all`, for a clean shutdown, it removes both kinds.
 pub async fn advance(node: &Node, remove_all: bool) -> Result<(), RpcError> {
+    let _updating = node.blocks.checkpoints.updating.lock().await;
     let update = node.blocks.checkpoints.plan_update(remove_all);
     if update.advance.is_empty() && update.remove.is_empty() {
         return Ok(());
@@ -44,6 +45,16 @@ pub async fn advance(node: &Node, remove_all: bool) -> Result<(), RpcError> {
     let committed = commit_update(node, &update).await;
     node.blocks.checkpoints.finish_update(update, committed.is_ok());
     committed
+}
+
+/// Advances the checkpoints if a replay would read this closed segment.
+pub(super) async fn advance_past(node: &Node, disk: DiskId, segment: u32) -> Result<(), RpcError> {
+    let key = write_ahead::checkpoint_key(disk);
+    let stored = node.rows.read_inline(move |rows| Ok(rows.engine.get(Space::Node, &key)?)).await?;
+    match stored.and_then(|stored| Location::decode(&stored).ok()).map(|checkpoint| checkpoint.place) {
+        Some(DiskAddress::Packed { segment: first, .. }) if first <= segment => advance(node, false).await,
+        _ => Ok(()),
+    }
 }
 
 async fn commit_update(node: &Node, update: &CheckpointUpdate) -> Result<(), RpcError> {

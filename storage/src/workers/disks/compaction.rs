@@ -13,6 +13,7 @@
 //! Segments are chosen by the dead bytes that still take space. If removing one does not free its space, as beside a snapshot, its disk
 //! *stalls*: nothing more is copied there until space comes back.
 
+use super::checkpoint;
 use super::hole_sweep::HoleSweep;
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, copy_at};
@@ -344,6 +345,7 @@ async fn compact_batch(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
     }
+    checkpoint::advance_past(node, disk, segment).await?;
     // The new index entries must be durable before the file is deleted, and so must the rows in its redo records.
     read_blocking(node, |node| Ok(node.rows.engine.sync()?)).await?;
     let removed = remove_segment(node, disk, segment, copied_bytes).await?;

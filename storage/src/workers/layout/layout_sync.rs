@@ -161,9 +161,12 @@ impl Worker<Background> for LayoutSync {
             .into_iter()
             .partition(|task| !node.control.is_member(task.partition));
         let busy_with_rows = pull_next_batch(background, &layout, &tasks, &mut state, report).await;
+        let unpulled = waiting.iter().chain(tasks.iter().filter(|task| !state.is_pulled(task)));
+        let unpulled: BTreeSet<Partition> = unpulled.map(|task| task.partition).collect();
+        let rows_left = unpulled.len();
+        background.sync.set_unpulled(version, unpulled);
         let busy_with_blocks = find_blocks(background, &layout, &tasks, &mut state).await?;
 
-        let rows_left = waiting.len() + tasks.iter().filter(|task| !state.is_pulled(task)).count();
         let blocks_left: u64 =
             state.blocks.values().map(|blocks| blocks.previously_missing.max(blocks.missing)).sum();
         let done = tasks.iter().filter(|task| state.is_done(task)).count();

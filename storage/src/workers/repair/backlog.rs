@@ -10,7 +10,6 @@ use crate::tables::queue::{self, Kind};
 use crate::tables::{Overlay, Tables, TablesError, try_scan};
 use crate::workers::Background;
 use crate::workers::state::resync_progress::is_indexed;
-use crate::workers::support::block_fragments::has_shares;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_proto_rpc::message::membership::ToFetch;
@@ -32,9 +31,10 @@ pub fn to_fetch(
 ) -> Result<Option<ToFetch>, TablesError> {
     let (node, work) = (&background.node, &background.block_work);
     let layout = node.control.cluster.layout();
+    let has_shares = |block: &Hash| layout.has_shares(layout.partition_of_key(block.as_bytes()));
     let stuck = RefCell::new(BTreeSet::new());
     let remaining = work.fetched.estimate_remaining(view, now, |block| {
-        if !has_shares(node, block) && !is_indexed(view, block)? {
+        if !has_shares(block) && !is_indexed(view, block)? {
             return Ok(true);
         }
         let reason = missing_reason(node, &layout, view, block)?;
@@ -49,7 +49,7 @@ pub fn to_fetch(
             stuck.remove(&block);
         } else if failure.errors >= STUCK_AFTER
             && (node.blocks.store.has_failed_read(&block)
-                || has_shares(node, &block) && missing_reason(node, &layout, view, &block)?.is_some())
+                || has_shares(&block) && missing_reason(node, &layout, view, &block)?.is_some())
         {
             stuck.insert(block);
         }

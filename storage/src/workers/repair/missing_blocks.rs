@@ -2,10 +2,10 @@
 //!
 //! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{Direction, KeyRange, Space, Step, View};
 use crate::node::Node;
 use crate::tables::stored::Stored;
-use crate::tables::{TablesError, key, try_scan};
+use crate::tables::{Tables, TablesError, key, try_scan};
 use crate::workers::WorkerError;
 use crate::workers::gc::{Liveness, Subject, liveness_of_all};
 use crate::workers::support::pull::{self, Source};
@@ -110,54 +110,73 @@ pub async fn lost(
         }
         lost.retain(|_, known| *known != Share::Whole);
     }
-    let lost: Vec<Hash> = lost.into_keys().collect();
+    let lost = lost.into_keys();
     if has_all_answers {
-        return lost.into_iter().collect();
+        return lost.collect();
     }
-    let mut found = BTreeSet::new();
-    for batch in lost.chunks(MAX_CHECKED_BLOCKS) {
-        match unneeded(node, batch.to_vec()).await {
-            Ok(blocks) => found.extend(blocks),
-            Err(error) => {
-                tracing::warn!(%error, "cannot check whether objects need some missing blocks; will retry");
-            }
-        }
-    }
-    found
+    // Garbage collection cannot be left to remove the references of a failed upload, because it waits for the replica that does not answer.
+    let needs = are_needed(node, &Vec::from_iter(lost)).await;
+    needs.into_iter().filter_map(|(block, is_needed)| (!is_needed).then_some(block)).collect()
 }
 
-/// The blocks of which each live reference has an acknowledged loss, or belongs to a version that was deleted or never committed.
-///
-/// Garbage collection cannot be left to remove the references of a failed upload, because it waits for the replica that does not answer.
-async fn unneeded(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Hash>, WorkerError> {
+/// Whether an object needs each block. None does if each live reference has an acknowledged loss, or belongs to a version that was deleted or is
+/// not committed. Blocks that cannot be checked now are left out. So are those after the first batch with a needed block, so that a large loss does
+/// not hold up repairs.
+pub(super) async fn are_needed(node: &Arc<Node>, blocks: &[Hash]) -> BTreeMap<Hash, bool> {
+    let mut needs = BTreeMap::new();
+    for batch in blocks.chunks(MAX_CHECKED_BLOCKS) {
+        if let Err(error) = check_needs(node, batch.to_vec(), &mut needs).await {
+            tracing::debug!(%error, "cannot check whether objects need some missing blocks; will retry");
+            break;
+        }
+        if needs.values().any(|is_needed| *is_needed) {
+            break;
+        }
+    }
+    needs
+}
+
+async fn check_needs(
+    node: &Arc<Node>,
+    blocks: Vec<Hash>,
+    needs: &mut BTreeMap<Hash, bool>,
+) -> Result<(), WorkerError> {
     let tables = node.rows.plane()?.tables;
     let referrers = pull::read_blocking(node, move |node| {
-        let (view, mut referrers) = (node.rows.engine.snapshot(), Vec::new());
-        for block in blocks {
-            let (range, mut subjects) = (tables.rows_between(block.as_bytes(), &[], None), Vec::new());
-            try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
-                let row: BlockRefRow = Stored::parse(TableId::BlockRef, key, value)?.decode_short(key)?;
-                if !row.deleted && !row.is_loss_acknowledged() {
-                    subjects.push(Subject { version: row.version, owner: row.owner });
-                }
-                Ok(if subjects.len() > MAX_CHECKED_VERSIONS { Step::Stop } else { Step::Next })
-            })?;
-            referrers.extend((subjects.len() <= MAX_CHECKED_VERSIONS).then_some((block, subjects)));
-        }
-        Ok(referrers)
+        let view = node.rows.engine.snapshot();
+        let of_block = |block: Hash| Ok((block, referrers(tables, &*view, &block)?));
+        blocks.into_iter().map(of_block).collect::<Result<Vec<_>, TablesError>>()
     });
     let referrers = referrers.await?;
     // The blocks of one upload share a version, which is read once.
-    let subjects: BTreeSet<&Subject> = referrers.iter().flat_map(|(_, subjects)| subjects).collect();
+    let subjects: BTreeSet<&Subject> =
+        referrers.iter().flat_map(|(_, subjects)| subjects).flatten().collect();
     let subjects: Vec<Subject> = subjects.into_iter().cloned().collect();
     let (states, failed) = liveness_of_all(node, &subjects).await?;
-    if let Some(error) = failed {
-        tracing::debug!(%error, "cannot read all versions that refer to missing blocks");
+    let states: BTreeMap<&Subject, Liveness> = subjects.iter().zip(states).collect();
+    for (block, subjects) in &referrers {
+        let has = |state| subjects.iter().flatten().any(|subject| states.get(subject) == Some(&state));
+        let is_needed = subjects.is_none() || has(Liveness::Live);
+        if is_needed || !has(Liveness::Unknown) {
+            needs.insert(*block, is_needed);
+        }
     }
-    let is_dead = |subject| subjects.binary_search(subject).is_ok_and(|at| states[at] == Liveness::Dead);
-    Ok(referrers
-        .iter()
-        .filter(|(_, subjects)| subjects.iter().all(is_dead))
-        .map(|(block, _)| *block)
-        .collect())
+    failed.map_or(Ok(()), Err)
+}
+
+/// The versions with a live reference to a block, whose loss is not acknowledged. `None` if there are too many, or a reference is corrupt.
+fn referrers(tables: Tables, view: &dyn View, block: &Hash) -> Result<Option<Vec<Subject>>, TablesError> {
+    let (range, mut subjects) = (tables.rows_between(block.as_bytes(), &[], None), Vec::new());
+    let scanned =
+        try_scan(view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
+            let row: BlockRefRow = Stored::parse(TableId::BlockRef, key, value)?.decode_short(key)?;
+            if !row.deleted && !row.is_loss_acknowledged() {
+                subjects.push(Subject { version: row.version, owner: row.owner });
+            }
+            Ok(if subjects.len() > MAX_CHECKED_VERSIONS { Step::Stop } else { Step::Next })
+        });
+    match scanned {
+        Err(TablesError::Damaged { .. }) => Ok(None),
+        scanned => scanned.map(|()| (subjects.len() <= MAX_CHECKED_VERSIONS).then_some(subjects)),
+    }
 }

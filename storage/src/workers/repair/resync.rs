@@ -7,6 +7,7 @@
 //! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`). Blocks *at risk*, of which another replica
 //!   also lacks a whole copy, do not wait for that.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
+//! - A lost block counts as lost data unless no object needs it, as with the only copy of a failed upload's block.
 //! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.
 //! - Nothing is fetched for partitions that this node does not replicate. Their blocks are released only once the current replicas are complete.
 //!
@@ -18,7 +19,7 @@ use super::read_ahead::Source;
 use super::resync_order::{QUERY_DEADLINE, Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
 use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
-use super::{former_members, missed_references};
+use super::{former_members, missed_references, missing_blocks};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
 use crate::limits::MAX_STORED_BLOCK;
@@ -110,10 +111,13 @@ impl Worker<Background> for Resync {
         if node.rows.plane().is_err() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
-        let began = node.env.now();
+        let (began, epoch) = (node.env.now(), node.control.cluster.layout().epoch);
         let mut page = self.read_page(background).await?;
         let read_time = node.env.now().saturating_sub(began);
         former_members::defer_needed_releases(node, &mut page.tasks).await;
+        // A partition that has just returned to this node passed neither the check for a replica nor that for a former one.
+        let is_outdated = node.control.cluster.layout().epoch != epoch;
+        page.tasks.retain(|task| !is_outdated || !matches!(task.action, Action::Release { .. }));
         let first_missing =
             page.tasks.iter().find(|task| matches!(task.action, Action::Fetch(_))).map(|task| task.block);
         // At the machine's space limit, leave missing blocks queued, because they could not be stored after the download.
@@ -254,6 +258,7 @@ impl Resync {
         report: &Report,
     ) -> Result<usize, WorkerError> {
         let node = &background.node;
+        let blocks = tasks.iter().map(|task| task.block).collect();
         let (mut fetches, mut others) = (Vec::new(), Vec::new());
         for task in tasks {
             if matches!(task.action, Action::Fetch(_)) { &mut fetches } else { &mut others }.push(task);
@@ -273,6 +278,8 @@ impl Resync {
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
         dequeue_finished(node, &finished).await?;
+        let losses = background.block_work.losses_to_check(blocks);
+        background.block_work.record_needs(missing_blocks::are_needed(node, &losses).await);
         Ok(finished.len())
     }
 

@@ -122,7 +122,8 @@ pub(super) fn read_page(
     let overlay = Overlay::new(&*view);
     for (key, entry, block) in entries {
         let age = now_ms.saturating_sub(entry.queued_ms);
-        if let Some(action) = evaluate(&background.node, tables, &overlay, &block, age >= grace_ms)? {
+        let may_release = age >= grace_ms && has_all_references(background, &block);
+        if let Some(action) = evaluate(&background.node, tables, &overlay, &block, may_release)? {
             let is_referenced = matches!(action, Action::Fetch(_) | Action::Check(_));
             let is_loss_acknowledged =
                 is_referenced && tables.is_block_loss_acknowledged(&overlay, &block)?;
@@ -148,13 +149,26 @@ pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(
     Ok(())
 }
 
+/// Whether no reference to the block is still to be pulled. A partition that returns to this node begins without rows, but its blocks need not be
+/// transferred again, and may be the last copies.
+fn has_all_references(background: &Background, block: &Hash) -> bool {
+    let control = &background.node.control;
+    let layout = control.cluster.layout();
+    let (version, partition) = (layout.current.version, layout.partition_of_key(block.as_bytes()));
+    let is_syncing_shares =
+        layout.has_shares(partition) && (layout.old.is_none() || layout.is_changed(partition));
+    let is_synced =
+        control.synced() >= version || !is_syncing_shares && background.sync.has_pulled(version, partition);
+    !layout.holds(control.id, partition) || control.is_member(partition) && is_synced
+}
+
 /// The action for a block; `None` if it must wait.
 pub(super) fn evaluate(
     node: &Node,
     tables: Tables,
     overlay: &Overlay<'_>,
     block: &Hash,
-    past_grace: bool,
+    may_release: bool,
 ) -> Result<Option<Action>, TablesError> {
     if node.control.planted.has(PlantedBug::ReleaseEarly)
         && has_deleted_reference(tables, overlay.view(), block)?
@@ -169,12 +183,7 @@ pub(super) fn evaluate(
             // The block scan that ends the adoption queues the block again.
             return Ok(Some(Action::Finished));
         }
-        // Do not release the block while references are still being synced, because one of them may refer to it.
-        let is_unsynced = layout.has_shares(partition)
-            && node.control.synced() < layout.current.version
-            && (layout.old.is_none() || layout.is_changed(partition));
-        let has_all_references = !is_replica || (node.control.is_member(partition) && !is_unsynced);
-        return Ok((past_grace && has_all_references).then_some(Action::Release { ignore_references: false }));
+        return Ok(may_release.then_some(Action::Release { ignore_references: false }));
     }
     if !is_replica {
         return Ok(Some(Action::Finished));

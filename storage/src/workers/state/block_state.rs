@@ -30,6 +30,8 @@ const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Dura
 pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
     resync_errors: Mutex<BTreeMap<Hash, ResyncError>>,
+    /// For the lost blocks that were checked, whether an object needs them.
+    is_needed: Mutex<BTreeMap<Hash, bool>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: FetchRate,
     /// The store's count of file losses for which the block scan has queued the missing blocks.
@@ -145,6 +147,7 @@ impl BlockWork {
 
     pub fn clear(&self, block: &Hash) {
         self.resync_errors.lock().remove(block);
+        self.is_needed.lock().remove(block);
     }
 
     /// When a block may be tried again, if it failed before.
@@ -170,6 +173,24 @@ impl BlockWork {
     pub fn lost(&self) -> BTreeSet<Hash> {
         let errors = self.resync_errors.lock();
         errors.iter().filter(|(_, failure)| failure.lost).map(|(block, _)| *block).collect()
+    }
+
+    /// The number of lost blocks that an object may need.
+    pub(crate) fn data_loss_count(&self) -> usize {
+        let (lost, is_needed) = (self.lost(), self.is_needed.lock());
+        lost.iter().filter(|block| is_needed.get(block) != Some(&false)).count()
+    }
+
+    /// Those of `blocks` that are lost, and not known to be needed. An upload may have been committed since the last check.
+    pub(crate) fn losses_to_check(&self, mut blocks: Vec<Hash>) -> Vec<Hash> {
+        let (errors, is_needed) = (self.resync_errors.lock(), self.is_needed.lock());
+        let is_lost = |block: &Hash| errors.get(block).is_some_and(|failure| failure.lost);
+        blocks.retain(|block| is_lost(block) && is_needed.get(block) != Some(&true));
+        blocks
+    }
+
+    pub(crate) fn record_needs(&self, needs: BTreeMap<Hash, bool>) {
+        self.is_needed.lock().extend(needs);
     }
 
     /// Ends the backoff of these blocks.

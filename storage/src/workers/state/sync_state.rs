@@ -27,6 +27,8 @@ pub struct SyncState {
     pub(crate) comparisons: parking_lot::Mutex<Comparisons>,
     /// When blocks were last queued that may have been written long before.
     old_blocks_at: parking_lot::Mutex<Option<Duration>>,
+    /// The layout version that is being synced, and the partitions whose rows have yet to be pulled for it.
+    unpulled: parking_lot::Mutex<(u64, BTreeSet<Partition>)>,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.
     stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
 }
@@ -80,6 +82,16 @@ impl SyncState {
     /// How long a missing block may have been queued, and still be part of the normal lag behind recent writes.
     pub(crate) fn allowed_lag(&self, now: Duration) -> Duration {
         self.old_blocks_at.lock().map_or(MAX_LAG, |at| now.saturating_sub(at).min(MAX_LAG))
+    }
+
+    pub(crate) fn set_unpulled(&self, version: u64, partitions: BTreeSet<Partition>) {
+        *self.unpulled.lock() = (version, partitions);
+    }
+
+    /// Whether the layout sync of `version` has begun, and has no rows of `partition` left to pull.
+    pub(crate) fn has_pulled(&self, version: u64, partition: Partition) -> bool {
+        let (syncing, unpulled) = &*self.unpulled.lock();
+        *syncing == version && !unpulled.contains(&partition)
     }
 
     /// Requests a full recount.
