@@ -347,6 +347,16 @@ impl BlockStore {
         .await
     }
 
+    /// Whether the last read of this block failed with an I/O error.
+    pub(crate) fn has_failed_read(&self, hash: &Hash) -> bool {
+        self.0.read_failures.contains(hash)
+    }
+
+    /// Whether the last read of this block failed with an I/O error. Clears that record, so the caller must write the block again.
+    pub fn take_unreadable(&self, hash: &Hash) -> bool {
+        self.0.read_failures.clear(hash)
+    }
+
     /// Whether a location's disk is online and readable. Does no I/O. A put may be deduplicated against an existing index entry only if
     /// this is true.
     pub fn is_readable(&self, location: &Location) -> bool {

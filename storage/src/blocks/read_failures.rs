@@ -1,6 +1,6 @@
 //! Remembers the blocks whose last read failed with an I/O error, until they are read or written again.
 
-use super::{BlockStore, Location};
+use super::index::Location;
 use hayloft_common::hash::Hash;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -35,21 +35,13 @@ impl ReadFailures {
     pub(super) fn clear(&self, block: &Hash) -> bool {
         self.0.lock().remove(block).is_some()
     }
-}
 
-impl BlockStore {
-    /// Whether the last read of this block failed with an I/O error.
-    pub(crate) fn has_failed_read(&self, hash: &Hash) -> bool {
-        self.0.read_failures.0.lock().contains_key(hash)
+    pub(super) fn contains(&self, block: &Hash) -> bool {
+        self.0.lock().contains_key(block)
     }
 
-    /// Whether [`BlockStore::has_bad_sector`] has confirmed the cause of that failure for this copy. Does no I/O.
-    pub(crate) fn has_known_bad_sector(&self, hash: &Hash, location: Location) -> bool {
-        self.0.read_failures.0.lock().get(hash) == Some(&Cause::BadSector(location))
-    }
-
-    /// Whether the last read of this block failed with an I/O error. Clears that record, so the caller must write the block again.
-    pub fn take_unreadable(&self, hash: &Hash) -> bool {
-        self.0.read_failures.clear(hash)
+    /// Whether the failure was confirmed to be a bad sector in the copy at `location`.
+    pub(super) fn is_bad_sector(&self, block: &Hash, location: Location) -> bool {
+        self.0.lock().get(block) == Some(&Cause::BadSector(location))
     }
 }

@@ -95,6 +95,11 @@ impl BlockStore {
         Ok(is_bad)
     }
 
+    /// Whether [`BlockStore::has_bad_sector`] has held for this copy, and it was not read or written since. Does no I/O.
+    pub(crate) fn has_known_bad_sector(&self, hash: &Hash, location: Location) -> bool {
+        self.0.read_failures.is_bad_sector(hash, location)
+    }
+
     /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.
     pub(super) async fn check_disks(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();

@@ -355,10 +355,8 @@ impl Service {
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
             let held = |block: &Hash| {
-                let location = indexed_location(&*view, block)?;
-                Ok(node
-                    .blocks
-                    .held(location.filter(|at| !node.blocks.store.has_known_bad_sector(block, *at))))
+                let is_readable = |at: &Location| !node.blocks.store.has_known_bad_sector(block, *at);
+                Ok(node.blocks.held(indexed_location(&*view, block)?.filter(is_readable)))
             };
             message.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
