@@ -136,6 +136,7 @@ def test_deleted_segments_are_noticed_at_startup_and_a_purge_covers_a_failed_cop
 
     wait_for(blocks)
     [block] = blocks()
+    assert "(dev)" in command(cluster, "block", "info", block)
     restart_without_segments(cluster, nodes[:1])
     wait_for(lambda: block in blocks())
 

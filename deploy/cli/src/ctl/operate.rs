@@ -407,8 +407,12 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             let request = GetBlockInfo { block_hash: *hash };
             let (json, responses) =
                 post::<BlockDetails>(client, Endpoint::GetBlockInfo, on, &request).await?;
-            let text =
-                responses.success.iter().map(|(node, info)| block_details(&node.short(), info)).collect();
+            let buckets = affected::bucket_names(client).await;
+            let text = responses
+                .success
+                .iter()
+                .map(|(node, info)| block_details(&node.short(), info, &buckets))
+                .collect();
             Ok(report(json, text, &responses.error))
         }
         BlockCommand::Retry { all, hashes, on } => {
@@ -432,7 +436,7 @@ fn parse_hash(text: &str) -> Result<Hash, &'static str> {
     text.parse().map_err(|_| "a block's hash has 64 hexadecimal digits")
 }
 
-fn block_details(node: &str, info: &BlockDetails) -> String {
+fn block_details(node: &str, info: &BlockDetails, buckets: &BTreeMap<String, String>) -> String {
     let part = info.fragment.map_or_default(|index| format!("fragment ({}), ", Share::Fragment(index)));
     let location = match &info.disk {
         Some(disk) if info.readable => format!("{part}{} bytes on {disk}", info.stored_bytes),
@@ -442,15 +446,17 @@ fn block_details(node: &str, info: &BlockDetails) -> String {
     let mut text = format!("{node}: {}; {} live references\n", printable(&location), info.refcount);
     for version in &info.versions {
         let deleted = if version.ref_deleted { " (deleted)" } else { "" };
-        let owner = match &version.owner {
-            BlockOwner::Object { bucket, key, .. } => format!("object {key} of bucket {bucket}"),
+        let (owner, bucket) = match &version.owner {
+            BlockOwner::Object { bucket, key, .. } => (format!("object {key} of"), bucket),
             BlockOwner::Converted { bucket, key, version, .. } => {
-                format!("encrypted blocks of version {version} of object {key} of bucket {bucket}")
+                (format!("encrypted blocks of version {version} of object {key} of"), bucket)
             }
             BlockOwner::Part { bucket, key, upload, number, .. } => {
-                format!("part {number} of upload {upload} of {key} in bucket {bucket}")
+                (format!("part {number} of upload {upload} of {key} in"), bucket)
             }
         };
+        let name = buckets.get(&bucket.to_string()).map_or_default(|name| format!(" ({name})"));
+        let owner = format!("{owner} bucket {bucket}{name}");
         // Writing to a String cannot fail.
         let _ = writeln!(text, "  version {}{deleted}: {}", version.version_id, printable(&owner));
     }
