@@ -7,6 +7,7 @@ use crate::inspect;
 use crate::knobs::Knobs;
 use crate::net::HostId;
 use crate::world::World;
+use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, ObjectState, Row, StorageClass};
@@ -14,11 +15,13 @@ use hayloft_common::stamp::Stamp;
 use hayloft_gateway::data::store::row_bytes;
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_storage::commit::Job;
+use hayloft_storage::node::index_entry;
 use hayloft_storage::tables::queue::{self, Kind};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const KEY: &str = "key";
+const CONTENT: &[u8] = b"block";
 const AGE_LIMIT: Duration = Duration::from_mins(1);
 /// Extra time for the worker's poll interval and round trips. It is below [`AGE_LIMIT`], so a test fails if a reference's age is reset.
 const MARGIN: Duration = Duration::from_secs(30);
@@ -36,11 +39,20 @@ async fn store(world: &World, host: HostId, row: &impl Row) {
     world.node(host).unwrap().rows.plane().unwrap().commit.submit(job).await.unwrap();
 }
 
+/// Stores the block on all nodes. A node that finds it lost would read its version, and so repair that row.
+async fn store_block(world: &World) {
+    for host in world.storage_hosts() {
+        let (node, hash) = (world.node(host).unwrap(), Hash::of(CONTENT));
+        let location = node.blocks.store.put(hash, block::encode(CONTENT, None)).await.unwrap();
+        node.rows.plane().unwrap().commit.submit(Job::entries(index_entry(hash, &location))).await.unwrap();
+    }
+}
+
 /// Creates or renews a reference of `version` on these nodes.
 async fn add_reference(ctx: &SimContext, hosts: &[HostId], version: VersionId) {
     let bucket = ctx.world.running_gateway(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
     let owner = BlockOwner::Object { bucket: bucket.id(), shard: bucket.shard_of(KEY), key: KEY.into() };
-    let (block, class) = (Hash::of(b"block"), StorageClass::Standard);
+    let (block, class) = (Hash::of(CONTENT), StorageClass::Standard);
     let row = BlockRefRow { block, version, created_ms: 0, owner, deleted: false, class };
     for host in hosts {
         store(&ctx.world, *host, &row).await;
@@ -102,6 +114,7 @@ fn a_references_age_is_not_reset_when_replicas_disagree_on_its_version() {
         let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         let head = gateway.objects.head(&bucket, KEY, None).await.unwrap();
+        store_block(world).await;
         add_reference(&ctx, &[0, 1, 2], head.version.id).await;
         let stamp = Stamp { micros: head.stamp.micros + 1, ..head.stamp };
         let tombstone = ObjectRow::current(
