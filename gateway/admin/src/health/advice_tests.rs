@@ -47,6 +47,18 @@ fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
 }
 
 #[test]
+fn a_former_node_is_needed_while_its_missing_disk_may_have_lost_blocks() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), healthy_node(1));
+    let former = report(&mut facts, 1);
+    former.used_bytes = Some(0);
+    (former.status.disks[0].healthy, former.status.disks[0].health) = (false, "failed".into());
+    assert!(removal_risks(&facts, id(1)).is_empty());
+    report(&mut facts, 0).lost_blocks = 1;
+    assert!(removal_risks(&facts, id(1))[0].contains("mount any disk"));
+}
+
+#[test]
 fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
     let mut facts = cluster(&[0], 1);
     facts

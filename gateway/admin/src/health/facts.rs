@@ -484,10 +484,13 @@ impl Facts {
         self.former_member(id).is_some_and(|node| !node.connected && (node.split.is_some() || is_needed))
     }
 
-    /// Whether a connected node without a role has blocks, while the members have lost some.
+    /// Whether a connected node without a role may have blocks, while the members have lost some.
     pub(super) fn may_hold_lost_blocks(&self, id: NodeId) -> bool {
         self.former_member(id).is_some_and(|node| {
-            let has_blocks = node.current().is_none_or(|report| report.current_bytes() != Some(0));
+            // The bytes of an offline disk are not counted.
+            let has_blocks = node.current().is_none_or(|report| {
+                report.current_bytes() != Some(0) || report.status.disks.iter().any(is_offline)
+            });
             node.connected && has_blocks && self.lost_blocks() > 0
         })
     }

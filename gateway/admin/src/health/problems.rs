@@ -75,7 +75,8 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
     let last_step = if facts.missing_disk().is_some() {
         "Mount any disk that is missing: it may still have them. In a container, check its volumes."
     } else {
-        "`hayloft block errors` lists them, `hayloft block info` names their objects, and `hayloft block purge` gives them up."
+        "If a disk or node has just returned, run `hayloft block retry --all`. `hayloft block errors` lists them, `hayloft block info` names \
+         their objects, and `hayloft block purge` gives them up."
     };
     let advice = format!("Blocks: at least {count}. {first_step}{repair}{last_step}");
     Some(Problem::new(Kind::BlocksLost, Subject::cluster(), advice).measure(count, Unit::Count))

@@ -64,7 +64,8 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout;
     if facts.may_hold_lost_blocks(node) {
         return Some(
-            "It may have the only copy of blocks that the other nodes are still fetching. First wait until `hayloft verify` succeeds."
+            "It may have the only copy of blocks that the other nodes are still fetching. First mount any disk that it lacks, and wait \
+             until `hayloft verify` succeeds."
                 .to_owned(),
         );
     }

@@ -20,6 +20,7 @@ use super::quiet::{MINUTE, QuietCluster, SECOND};
 use super::world::{HostStatus, World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use hayloft_gateway::admin::health::{Monitor, assess};
+use hayloft_proto::admin::ClusterHealth;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -76,14 +77,17 @@ async fn replace_node(world: &World, old: HostId, new: HostId, version: u64) {
     manager.apply(version).await.unwrap();
 }
 
-/// Whether the cluster's status reports lost data.
-async fn reports_lost_blocks(ctx: &SimContext) -> bool {
-    let problems = ctx.call(0, |daemon| async move {
+async fn status(ctx: &SimContext) -> ClusterHealth {
+    let health = ctx.call(0, |daemon| async move {
         let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
         monitor.poll_nodes().await;
-        Ok(assess(&monitor.facts()).problems)
+        Ok(assess(&monitor.facts()))
     });
-    problems.await.unwrap().iter().any(|problem| problem.contains("no good copy"))
+    health.await.unwrap()
+}
+
+async fn reports_lost_blocks(ctx: &SimContext) -> bool {
+    status(ctx).await.problems.iter().any(|problem| problem.contains("no good copy"))
 }
 
 pub(super) async fn wait_for_second_layout(world: &World) {

@@ -1,7 +1,7 @@
 //! Regression tests for collecting the block references of uploads that never committed. A reference must be collected once `uncommitted_age` has
 //! passed since its last renewal.
 
-use super::{SECOND, reports_lost_blocks, scenario, scenario_with, wait_until};
+use super::{MINUTE, SECOND, reports_lost_blocks, scenario, scenario_with, status, wait_until};
 use crate::clients::{BUCKET, SimContext};
 use crate::inspect;
 use crate::knobs::Knobs;
@@ -13,6 +13,7 @@ use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, ObjectState, Row, StorageClass};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::data::store::row_bytes;
+use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_storage::commit::Job;
 use hayloft_storage::node::index_entry;
@@ -135,7 +136,7 @@ fn a_references_age_is_not_reset_when_replicas_disagree_on_its_version() {
 }
 
 #[test]
-fn a_lost_block_of_a_failed_upload_is_not_reported_as_lost_data() {
+fn a_lost_block_of_a_failed_upload_is_reported_neither_as_lost_data_nor_as_lag() {
     scenario(|ctx| async move {
         let world = &ctx.world;
         add_reference(&ctx, &[0, 1, 2], UNCOMMITTED).await;
@@ -144,5 +145,11 @@ fn a_lost_block_of_a_failed_upload_is_not_reported_as_lost_data() {
             .await;
         sleep(MARGIN).await;
         assert!(!reports_lost_blocks(&ctx).await);
+
+        world.crash(2, true, 0);
+        wait_until("the others cannot ask all replicas", 15 * MINUTE, || !(0..2).any(has_searched)).await;
+        sleep(5 * MINUTE).await;
+        let states: Vec<NodeState> = status(&ctx).await.nodes.iter().map(|node| node.state).collect();
+        assert_eq!(states.iter().filter(|state| **state == NodeState::Up).count(), 2, "{states:?}");
     });
 }

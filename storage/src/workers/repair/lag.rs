@@ -52,7 +52,7 @@ pub(super) fn lacks_block(
     limit: usize,
     is_old: impl Fn(u64) -> bool,
 ) -> Result<bool, TablesError> {
-    let (node, lost) = (&background.node, background.block_work.lost());
+    let (node, lost) = (&background.node, background.block_work.lost_or_unneeded());
     let (layout, view) = (node.control.cluster.layout(), node.rows.engine.snapshot());
     let (mut examined, mut is_found) = (0, false);
     // A layout change gives the node blocks to fetch, on which reads do not rely yet.

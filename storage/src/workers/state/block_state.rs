@@ -30,7 +30,7 @@ const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(2), longest: Dura
 pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
     resync_errors: Mutex<BTreeMap<Hash, ResyncError>>,
-    /// For the lost blocks that were checked, whether an object needs them.
+    /// For the blocks that were checked when they were lost, whether an object needs them. It is kept while a replica does not answer.
     is_needed: Mutex<BTreeMap<Hash, bool>>,
     strays: Mutex<Vec<StrayBytes>>,
     pub fetched: FetchRate,
@@ -181,11 +181,18 @@ impl BlockWork {
         lost.iter().filter(|block| is_needed.get(block) != Some(&false)).count()
     }
 
-    /// Those of `blocks` that are lost, and not known to be needed. An upload may have been committed since the last check.
+    /// The blocks that are lost, or were and no object needs. Their absence is no sign that the node lags.
+    pub(crate) fn lost_or_unneeded(&self) -> BTreeSet<Hash> {
+        let (mut blocks, is_needed) = (self.lost(), self.is_needed.lock());
+        blocks.extend(is_needed.iter().filter(|(_, is_needed)| !**is_needed).map(|(block, _)| *block));
+        blocks
+    }
+
+    /// Those of `blocks` that are newly lost, or were not needed at the last check: their upload may have been committed since.
     pub(crate) fn losses_to_check(&self, mut blocks: Vec<Hash>) -> Vec<Hash> {
         let (errors, is_needed) = (self.resync_errors.lock(), self.is_needed.lock());
         let is_lost = |block: &Hash| errors.get(block).is_some_and(|failure| failure.lost);
-        blocks.retain(|block| is_lost(block) && is_needed.get(block) != Some(&true));
+        blocks.retain(|block| is_needed.get(block).map_or_else(|| is_lost(block), |is_needed| !is_needed));
         blocks
     }
 
