@@ -13,8 +13,8 @@
 #   deploy/scripts/test.sh long       the acceptance tests that build foreign SDKs or run for minutes
 #   deploy/scripts/test.sh simulator  500 new seeds of the simulator, optimised, and more of each workload
 #   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a C++ compiler
-#   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and publishes and runs the image and the guide; needs root, podman, runc and iptables
-#   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, podman, Go and micromamba
+#   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and publishes and runs the image and the guide; needs root
+#   deploy/scripts/test.sh kubernetes  the chart on a real Kubernetes with one node; needs root, Go and micromamba
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
@@ -207,10 +207,10 @@ simulator)
 fuzz) fuzz "${1:-60}" "${@:2}" ;;
 release) release_suites ;;
 packages)
+    debian_tools podman runc iptables readelf:binutils docker-registry
     deploy/scripts/release.sh --quick
     client_tools
     chart_tools "$PWD/target/helm"
-    debian_tools docker-registry
     step "package and image"
     .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore-glob '*/test_arm64.py' --ignore-glob '*/test_kubernetes.py' \
         --ignore-glob '*/test_guide.py'
@@ -219,6 +219,7 @@ packages)
     .venv/bin/python -m pytest -q -p no:cacheprovider --numprocesses 3 deploy/package/test_guide.py
     ;;
 kubernetes)
+    debian_tools podman readelf:binutils
     deploy/scripts/release.sh --quick
     python_tools requirements.txt
     chart_tools "$PWD/target/helm"
