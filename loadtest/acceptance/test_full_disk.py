@@ -163,11 +163,18 @@ def test_the_status_warns_before_nightly_dumps_fill_a_disk(small: NewMachine, mo
     paris = small("paris")
     paris.init()
     s3 = client(paris)
-    while "recovery_point_retention" not in (status := paris.run("status").stdout):
-        assert is_accepted(s3.put_object, "dump", Body=os.urandom(3 * MIB))
-        time.sleep(4)
+    # The forecast follows the last three days, of 4 seconds each, and on a busy machine days can pass between two readings.
+    # So the dumps keep their schedule, and go on until both the status and the metric have warned.
+    status, full_in, night = "", 0.0, time.monotonic()
+    while "recovery_point_retention" not in status or not full_in:
+        time.sleep(max(0, night - time.monotonic()))
+        night += 4
+        assert is_accepted(s3.put_object, "dump", Body=os.urandom(3 * MIB)), f"too late: {full_in=}, {status}"
+        full_in = full_in or scrape(f"http://127.0.0.1:{paris.metrics_port}").get("hayloft_space_full_in_seconds", 0)
+        if "recovery_point_retention" not in status:
+            status = paris.run("status").stdout
     assert "will be full in about" in status
-    assert scrape(f"http://127.0.0.1:{paris.metrics_port}")["hayloft_space_full_in_seconds"] > 0
+    assert full_in > 0
     assert paris.run("health", "--strict").returncode == 0
 
 
