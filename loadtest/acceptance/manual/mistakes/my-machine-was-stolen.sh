@@ -79,6 +79,8 @@ add_gateway_on_lyon
 lose paris
 turns_up paris lille
 eventually works lille
+# The name is refused only once this gateway sees that the replacement is up.
+eventually says 'paris +storage, gateway +\S+ +up' on lyon hayloft machines
 refused 'name it by its key' step lyon $S 1
 step lyon $S 1 "s/remove paris/remove $(grep -oP 'its key, \K\w+' /run/said)/"
 eventually logged lille 'removed from the cluster'
