@@ -9,21 +9,16 @@ use super::content::{ContentSpec, body, read};
 use super::journal::{Intent, Journal};
 use super::liveness;
 use super::world::{RunningGateway, World};
-use hayloft_common::limits::MIN_PART_SIZE;
+use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::feed::ChangeKind;
-use hayloft_common::schema::{ObjectMetadata, StorageClass};
 use hayloft_gateway::data::{
-    BodyChecks, Bucket, ClientRead, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError,
-    Gateway, ListRequest, ListStart, ListVersions, Listed, NamedPart, PutObject, RequestedEncryption,
-    UploadRef,
+    BodyChecks, Bucket, ClientRead, CopyObject, Deleted, Deletion, DomainError, Gateway, ListRequest,
+    ListStart, ListVersions, Listed, PutObject, RequestedEncryption,
 };
 use hayloft_loadtest_core::check::{self, Fault, Violation};
 use hayloft_loadtest_core::history::{History, Outcome, State};
 use parking_lot::Mutex;
-use rand::RngExt as _;
-use rand::rngs::StdRng;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +37,7 @@ pub(super) struct SimContext {
     /// Results by operation and kind.
     pub(super) counts: Arc<Mutex<BTreeMap<String, u64>>>,
     /// The storage class that writes ask for.
-    class: Option<StorageClass>,
+    pub(super) class: Option<StorageClass>,
 }
 
 impl SimContext {
@@ -55,7 +50,7 @@ impl SimContext {
         Self { class: Some(class), ..self.clone() }
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.world.log.now()
     }
 
@@ -175,7 +170,7 @@ impl SimContext {
     }
 
     /// Runs a write, and records its start and end. A failed write has an unknown outcome, unless it was certainly not written.
-    async fn write<T>(
+    pub(super) async fn write<T>(
         &self,
         actor: &str,
         key: &str,
@@ -293,135 +288,6 @@ impl SimContext {
             })
         });
         self.write(actor, to, state, "copy", self.journal.record(ticket, result)).await
-    }
-
-    /// Runs a multipart upload, sending each part through a random gateway. A failed completion is retried.
-    pub(super) async fn multipart(&self, actor: &str, random: &mut StdRng, key: &str, len: u64) -> bool {
-        let gateways = self.world.knobs.gateways.len();
-        let content = ContentSpec::fresh(key, self.history.generation(), len);
-        let first = random.random_range(0..gateways);
-        let Some(target) = self.create_upload(first, key, content.metadata()).await else { return false };
-        let mut parts = Vec::new();
-        let mut offset = 0;
-        while offset < len || parts.is_empty() {
-            let end = (offset + MIN_PART_SIZE).min(len);
-            let number = parts.len() as u32 + 1;
-            let replaces_part = random.random_bool(0.2);
-            if replaces_part {
-                // Upload junk under this part number first. The real part must replace it.
-                let junk = ContentSpec::fresh("junk", content.generation, end - offset);
-                let part = self.part(random.random_range(0..gateways), &target, number, &junk, 0..junk.len);
-                if part.await.is_none() {
-                    return false;
-                }
-            }
-            let gateway = random.random_range(0..gateways);
-            let Some(part) = self.part(gateway, &target, number, &content, offset..end).await else {
-                return false;
-            };
-            parts.push(part);
-            offset = end;
-        }
-        self.complete(actor, &target, &content, parts, || random.random_range(0..gateways)).await
-    }
-
-    /// Completes an upload of `content`. Each attempt goes through the gateway that `next_gateway` returns.
-    pub(super) async fn complete(
-        &self,
-        actor: &str,
-        target: &UploadRef,
-        content: &ContentSpec,
-        parts: Vec<NamedPart>,
-        mut next_gateway: impl FnMut() -> usize,
-    ) -> bool {
-        let (key, len) = (target.key.as_str(), content.len);
-        // All attempts count as one write, because at most one of them takes effect.
-        let result = async {
-            let (mut failed, start) = (None, self.now());
-            for _ in 0..3 {
-                let complete = CompleteUpload {
-                    target: target.clone(),
-                    parts: parts.clone(),
-                    checksum: None,
-                    size: Some(len),
-                };
-                let gateway = next_gateway();
-                let ticket =
-                    self.journal.begin_repeat(key, Intent::Create(ChangeKind::CompleteUpload, len), start);
-                let result = self.request(("complete", len), gateway, move |daemon| {
-                    ticket.tag(async move { daemon.gateway.objects.complete_upload(complete).await })
-                });
-                match self.journal.record(ticket, result).await {
-                    // The outcome of the earlier attempts stays unknown.
-                    Err(failure) if failure.is_not_written() => drop(failed.get_or_insert(failure)),
-                    Err(failure) => failed = Some(failure),
-                    Ok(_) => return Ok(()),
-                }
-            }
-            Err(failed.unwrap_or(Failure::Down))
-        };
-        self.write(actor, key, content.state(), "complete", result).await
-    }
-
-    /// Starts a multipart upload with one part, and then either aborts it or leaves it open.
-    pub(super) async fn abandon(
-        &self,
-        actor: &str,
-        random: &mut StdRng,
-        gateway: usize,
-        key: &str,
-        len: u64,
-    ) {
-        let content = ContentSpec::fresh("abandoned", self.history.generation(), len);
-        let Some(target) = self.create_upload(gateway, key, content.metadata()).await else { return };
-        self.part(gateway, &target, 1, &content, 0..len).await;
-        self.world.log.event(actor, format!("upload [{key}] #{} is abandoned", content.generation));
-        if random.random_bool(0.5) {
-            let aborted = self.request(("abort", 0), gateway, move |daemon| async move {
-                daemon.gateway.objects.abort_upload(&target).await
-            });
-            self.count("abort", &aborted.await);
-        }
-    }
-
-    pub(super) async fn create_upload(
-        &self,
-        gateway: usize,
-        key: &str,
-        metadata: ObjectMetadata,
-    ) -> Option<UploadRef> {
-        let (name, class) = (key.to_owned(), self.class);
-        let created = self.request(("create upload", 0), gateway, move |daemon| async move {
-            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
-            let target =
-                CreateUpload { bucket: bucket.clone(), key: name.clone(), metadata, checksum: None, class };
-            let upload = daemon.gateway.objects.create_upload(target).await?;
-            Ok(UploadRef { bucket, key: name, upload })
-        });
-        let created = created.await;
-        self.count("create upload", &created);
-        created.ok()
-    }
-
-    pub(super) async fn part(
-        &self,
-        gateway: usize,
-        target: &UploadRef,
-        number: u32,
-        content: &ContentSpec,
-        range: Range<u64>,
-    ) -> Option<NamedPart> {
-        let (target, content) = (target.clone(), content.clone());
-        let result = self.request(("put part", range.end - range.start), gateway, move |daemon| async move {
-            let body = body(&content, range, 3);
-            daemon.gateway.objects.put_part(target, number, BodyChecks::default(), body).await
-        });
-        let result = result.await;
-        self.count("put part", &result);
-        let failed =
-            |failure: &Failure| self.world.log.event("t", format!("put part {number} failed: {failure}"));
-        let done = result.inspect_err(failed).ok()?;
-        Some(NamedPart { number, etag: done.etag, checksum: None })
     }
 
     /// Reads an object, starting at the fraction `part` of its length if given, and checks every byte. Returns the observed state if the read was

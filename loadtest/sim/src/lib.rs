@@ -94,6 +94,7 @@ mod time_bounds;
 mod transfers;
 mod trials;
 mod trusts;
+mod uploads;
 mod workload;
 mod world;
 

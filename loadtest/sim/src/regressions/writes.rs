@@ -1,11 +1,13 @@
 //! Regression tests for writes that fail, or never end, although a quorum is healthy.
 
 use crate::clients::BUCKET;
+use crate::content::ContentSpec;
 use crate::knobs::Knobs;
-use crate::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, SECOND, put};
+use crate::quiet::{BLOCK, GATEWAY, MINUTE, ONE_WAY, QuietCluster, SECOND, put};
 use hayloft_common::schema::{ObjectRow, TableId, index_partition_key};
 use hayloft_common::stamp::HybridClock;
 use hayloft_gateway::data::Precondition;
+use hayloft_loadtest_core::check;
 use hayloft_proto::message::table::ReadRow;
 use hayloft_proto::quorum::cas::{self, CasCause};
 use std::time::Duration;
@@ -50,6 +52,29 @@ fn a_put_survives_a_jump_of_its_gateways_clock() {
             let len = BLOCK / 2 + BLOCK * (step as usize % 2);
             tokio::join!(put(&ctx, 0, "key", len, None, Duration::ZERO), jump).0.unwrap();
         }
+    });
+}
+
+/// The first attempt has the later stamp, and its gateway crashes while the commit is on its way.
+#[test]
+fn a_completion_without_an_answer_may_take_effect_after_its_retry() {
+    let change = |knobs: &mut Knobs| (knobs.victims, knobs.versions) = (None, false);
+    QuietCluster::with(change).gateways(&[Duration::from_hours(1), Duration::ZERO]).run(|ctx| async move {
+        let (world, content) = (&ctx.world, ContentSpec::fresh("key", ctx.history.generation(), 100));
+        let target = ctx.create_upload(0, "key", content.metadata()).await.unwrap();
+        let part = ctx.part(0, &target, 1, &content, 0..content.len).await.unwrap();
+        let delay_commit = async {
+            sleep(ONE_WAY).await;
+            world.storage_hosts().for_each(|host| world.network.set_extra_delay(GATEWAY, host, 8 * SECOND));
+            sleep(3 * ONE_WAY).await;
+            world.crash(GATEWAY, false, 0);
+        };
+        let mut gateways = [0, 1, 1].into_iter();
+        let complete = ctx.complete("t", &target, &content, vec![part], || gateways.next().unwrap());
+        assert!(tokio::join!(complete, delay_commit).0 && ctx.delete("t", 1, "key", false).await);
+        sleep(MINUTE).await;
+        assert_eq!(ctx.get("t", 1, "key", None).await.unwrap(), content.state());
+        assert_eq!(check::reads("key", &ctx.history.snapshot()["key"]).len(), 0);
     });
 }
 
