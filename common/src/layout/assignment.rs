@@ -143,6 +143,13 @@ impl Layout {
         held.map(|(partition, _)| Partition(partition as u16)).collect()
     }
 
+    /// The distinct replica sets of `partitions`, without `node`. Sets that have no other member are left out.
+    pub fn other_replicas(&self, node: NodeId, partitions: &[Partition]) -> BTreeSet<Vec<NodeId>> {
+        let sets = partitions.iter().filter_map(|partition| self.nodes_of(*partition).ok());
+        let others = sets.map(|set| set.into_iter().filter(|id| *id != node).collect::<Vec<_>>());
+        others.filter(|set| !set.is_empty()).collect()
+    }
+
     /// The number of partitions of every node that holds any, in one pass.
     pub fn partition_counts(&self) -> BTreeMap<NodeId, usize> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();

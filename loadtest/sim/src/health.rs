@@ -6,7 +6,7 @@
 //!
 //! The check runs last and has its own random stream, so it does not affect the earlier part of a run.
 
-use super::clients::SimContext;
+use super::clients::{Failure, SimContext};
 use super::log::FAULT;
 use super::net::HostId;
 use hayloft_gateway::admin::health::{Facts, Monitor, assess};
@@ -65,6 +65,16 @@ pub(super) async fn check(ctx: &SimContext) {
     }
 }
 
+/// The status that the first gateway reports now.
+pub(super) async fn status(ctx: &SimContext) -> Result<ClusterHealth, Failure> {
+    ctx.call(0, |daemon| async move {
+        let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
+        monitor.poll_nodes().await;
+        Ok(assess(&monitor.facts()))
+    })
+    .await
+}
+
 /// Polls the status until it counts all of `hosts` as copies. Fails if that takes longer than any repair should.
 pub(super) async fn wait_for_nodes(
     ctx: &SimContext,
@@ -74,12 +84,7 @@ pub(super) async fn wait_for_nodes(
     let world = &ctx.world;
     let deadline = world.log.now() + world.knobs.convergence_timeout();
     loop {
-        let health = ctx.call(0, |daemon| async move {
-            let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
-            monitor.poll_nodes().await;
-            Ok(assess(&monitor.facts()))
-        });
-        let health = health.await?;
+        let health = status(ctx).await?;
         let is_up = |host: &HostId| {
             health.nodes.iter().any(|node| node.id == world.id(*host) && node.state == NodeState::Up)
         };

@@ -108,14 +108,12 @@ impl Service {
         // Check for lost blocks that are not yet in the resync queue before reading that queue. In the reverse order, a block that is queued between
         // the two reads would be missed by both.
         let measured = (self.background.clone(), disks.clone());
-        let isolated_from = lag::isolated_from(&self.node);
-        let is_isolated = !isolated_from.is_empty();
-        let (has_unqueued_losses, is_current, space) = self
+        let (has_unqueued_losses, lag::Assessment { is_current, isolated_from }, space) = self
             .node
             .blocking(move |node| {
                 Ok((
                     block_scan::has_unqueued_losses(node)?,
-                    lag::is_current(&measured.0, is_isolated)?,
+                    lag::assess(&measured.0)?,
                     account::report(&measured),
                 ))
             })

@@ -14,13 +14,12 @@ mod versions;
 mod writes;
 
 use super::clients::SimContext;
+use super::health::status;
 use super::knobs::Knobs;
 use super::net::HostId;
 use super::quiet::{MINUTE, QuietCluster, SECOND};
 use super::world::{HostStatus, World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
-use hayloft_gateway::admin::health::{Monitor, assess};
-use hayloft_proto::admin::ClusterHealth;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -77,17 +76,8 @@ async fn replace_node(world: &World, old: HostId, new: HostId, version: u64) {
     manager.apply(version).await.unwrap();
 }
 
-async fn status(ctx: &SimContext) -> ClusterHealth {
-    let health = ctx.call(0, |daemon| async move {
-        let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
-        monitor.poll_nodes().await;
-        Ok(assess(&monitor.facts()))
-    });
-    health.await.unwrap()
-}
-
 async fn reports_lost_blocks(ctx: &SimContext) -> bool {
-    status(ctx).await.problems.iter().any(|problem| problem.contains("no good copy"))
+    status(ctx).await.unwrap().problems.iter().any(|problem| problem.contains("no good copy"))
 }
 
 pub(super) async fn wait_for_second_layout(world: &World) {

@@ -1,8 +1,9 @@
 //! Regression tests for collecting the block references of uploads that never committed. A reference must be collected once `uncommitted_age` has
 //! passed since its last renewal.
 
-use super::{MINUTE, SECOND, reports_lost_blocks, scenario, scenario_with, status, wait_until};
+use super::{MINUTE, SECOND, reports_lost_blocks, scenario, scenario_with, wait_until};
 use crate::clients::{BUCKET, SimContext};
+use crate::health::status;
 use crate::inspect;
 use crate::knobs::Knobs;
 use crate::net::HostId;
@@ -149,7 +150,8 @@ fn a_lost_block_of_a_failed_upload_is_reported_neither_as_lost_data_nor_as_lag()
         world.crash(2, true, 0);
         wait_until("the others cannot ask all replicas", 15 * MINUTE, || !(0..2).any(has_searched)).await;
         sleep(5 * MINUTE).await;
-        let states: Vec<NodeState> = status(&ctx).await.nodes.iter().map(|node| node.state).collect();
+        let states: Vec<NodeState> =
+            status(&ctx).await.unwrap().nodes.iter().map(|node| node.state).collect();
         assert_eq!(states.iter().filter(|state| **state == NodeState::Up).count(), 2, "{states:?}");
     });
 }

@@ -312,4 +312,27 @@ mod tests {
             Trial::new(&ctx).await.unwrap().outage(1).await.unwrap();
         });
     }
+
+    /// It reaches half of its peers at once, and both other replicas of some partitions only later.
+    #[test]
+    fn a_returning_node_is_no_copy_before_it_compares_each_partition() {
+        let change = |knobs: &mut Knobs| {
+            knobs.add_node(0, 0);
+            knobs.add_node(1, 0);
+            (knobs.victims, knobs.roles, knobs.rpc.max_bridged) = (None, 5, 0);
+        };
+        let results = [1, 4].map(|host| {
+            QuietCluster::with(change).run(|ctx| async move {
+                let mut trial = Trial::new(&ctx).await.unwrap();
+                let links = [(host, 0), (0, host), (host, 2), (2, host)];
+                ctx.world.network.cut(&links);
+                let heal = async {
+                    sleep(OUTAGE + RECONNECT_TIME).await;
+                    ctx.world.network.heal(&links);
+                };
+                tokio::join!(biased; trial.outage(host), heal).0.map_err(|error| error.to_string())
+            })
+        });
+        assert_eq!(results, [Ok(()), Ok(())]);
+    }
 }

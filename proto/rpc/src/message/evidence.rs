@@ -26,8 +26,8 @@ pub struct Evidence {
     /// The kernel's names of the devices below its data directories. Empty if any is unknown.
     #[serde(default)]
     pub devices: Vec<String>,
-    /// The other storage nodes that it cannot reach, if they are most of them. It cannot compare its rows then, so `is_current` holds only while
-    /// these nodes are down.
+    /// The other storage nodes that it cannot reach, if they are most of them, or replicas of a partition that it has not compared. `is_current`
+    /// holds only while these nodes are down.
     #[serde(default)]
     pub isolated_from: Vec<NodeId>,
     /// Nodes up to release 0.5 omit it.

@@ -61,24 +61,20 @@ pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
 /// Waits until another replica of each partition has answered, or this node has learned that it was rolled back. False after a timeout.
 pub(crate) async fn check_all_partitions(node: &Node) -> bool {
     let (control, layout) = (&node.control, node.control.cluster.layout());
-    let assigned = layout.read_layout().partitions_of(node.id);
-    let served = assigned.into_iter().filter(|partition| control.serves(*partition));
-    let mut unchecked: BTreeSet<Vec<NodeId>> = served
-        .filter_map(|partition| layout.read_layout().nodes_of(partition).ok())
-        .filter(|set| set.len() > 1)
-        .collect();
+    let mut served = layout.read_layout().partitions_of(node.id);
+    served.retain(|partition| control.serves(*partition));
+    let mut unchecked = layout.read_layout().other_replicas(node.id, &served);
     let query_peer = |peer: NodeId| async move {
         while check(node, peer).await.is_err() && control.membership.newer_incarnation().is_none() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         peer
     };
-    let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
+    let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().collect();
     let mut responses: FuturesUnordered<_> = peers.into_iter().map(query_peer).collect();
     let (pool, began) = (control.cluster.pool(), node.env.now());
-    let may_be_reachable = |peer: &NodeId| {
-        *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
-    };
+    let may_be_reachable =
+        |peer: &NodeId| pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected;
     while !unchecked.is_empty() {
         let is_connecting = unchecked.iter().flatten().any(may_be_reachable);
         let limit = if is_connecting { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };

@@ -14,21 +14,36 @@ use hayloft_common::layout::Layout;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{StorageClass, placement_hash_of_block};
 
-/// Whether the node has compared its rows since its last outage, and lacks only recently written blocks. Blocks its thread.
-///
-/// An isolated node cannot compare. Only a gateway can tell whether that matters, so the report names the nodes that are out of reach.
-pub(crate) fn is_current(background: &Background, is_isolated: bool) -> Result<bool, TablesError> {
+pub(crate) struct Assessment {
+    /// The node has compared its rows since its last outage, and lacks only recently written blocks.
+    pub(crate) is_current: bool,
+    /// The nodes that it must compare with, but cannot reach. Only a gateway can tell whether they are running, and so may have newer writes.
+    pub(crate) isolated_from: Vec<NodeId>,
+}
+
+/// Blocks its thread.
+pub(crate) fn assess(background: &Background) -> Result<Assessment, TablesError> {
     let node = &background.node;
+    let mut isolated_from = unreached_majority(node);
     if node.control.planted.has(PlantedBug::LagIgnored) {
-        return Ok(true);
+        return Ok(Assessment { is_current: true, isolated_from });
+    }
+    let mut may_lack_rows = background.sync.needs_comparison() && isolated_from.is_empty();
+    for replica in background.sync.uncompared_replicas() {
+        if node.control.cluster.pool().peer_stats(replica).connected {
+            may_lack_rows = true;
+        } else if !isolated_from.contains(&replica) {
+            isolated_from.push(replica);
+        }
     }
     // The queue is read last, because the comparison and the scan add to it before they end.
-    let may_lack_rows = background.sync.needs_comparison() && !is_isolated;
-    Ok(!may_lack_rows && !block_scan::has_unscanned_losses(background) && !lacks_old_block(background)?)
+    let is_current =
+        !may_lack_rows && !block_scan::has_unscanned_losses(background) && !lacks_old_block(background)?;
+    Ok(Assessment { is_current, isolated_from })
 }
 
 /// The other storage nodes that are out of reach, if they are most of them, and so may be taking writes without this one.
-pub(crate) fn isolated_from(node: &Node) -> Vec<NodeId> {
+fn unreached_majority(node: &Node) -> Vec<NodeId> {
     let cluster = &node.control.cluster;
     let others = cluster.layout().storage_nodes().into_iter().filter(|id| *id != node.id);
     let (reached, unreached): (Vec<_>, Vec<_>) =
@@ -37,7 +52,7 @@ pub(crate) fn isolated_from(node: &Node) -> Vec<NodeId> {
 }
 
 pub(super) fn is_isolated(node: &Node) -> bool {
-    !isolated_from(node).is_empty()
+    !unreached_majority(node).is_empty()
 }
 
 fn lacks_old_block(background: &Background) -> Result<bool, TablesError> {

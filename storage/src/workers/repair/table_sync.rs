@@ -53,6 +53,8 @@ struct Peers {
     /// The nodes to compare with, and the `(epoch, is_sparse)` for which they were chosen.
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
+    /// The other replicas of each partition that reads expect on this node.
+    replica_sets: BTreeSet<Vec<NodeId>>,
     interruptions: u64,
 }
 
@@ -62,6 +64,8 @@ struct Peer {
     connected: bool,
     /// Whether a comparison has succeeded since the peer connected.
     is_compared: bool,
+    /// A layout change has added the peer while this node was current, and it has stayed connected. It then has no write that this node missed.
+    is_new: bool,
     /// When the next comparison is due, on the node's monotonic clock.
     due: Duration,
     failures: u32,
@@ -90,6 +94,13 @@ impl Round {
 }
 
 impl Peers {
+    /// Adds the partners that a layout change has brought. Call it only while this node is current.
+    fn add_new_partners(&mut self, now: Duration) {
+        for id in &self.partners {
+            self.peers.entry(*id).or_insert_with(|| Peer { is_new: true, due: now, ..Peer::default() });
+        }
+    }
+
     /// Updates the peers' connection state and the epoch. With `are_all_due`, every peer becomes due. `nodes` are sorted.
     fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], are_all_due: bool) {
         let is_new_epoch = std::mem::replace(&mut self.epoch, epoch) != epoch;
@@ -99,6 +110,7 @@ impl Peers {
             let reconnected = *connected && !peer.connected;
             peer.connected = *connected;
             peer.is_compared &= *connected;
+            peer.is_new &= *connected;
             if is_new_epoch || !connected {
                 peer.round = None;
             }
@@ -156,6 +168,16 @@ impl Peers {
             && self.connected().map(|peer| peer.is_compared).max() != Some(false)
     }
 
+    /// The replicas of partitions that were compared with none of them. One that keeps failing is not waited for.
+    fn uncompared_replicas(&self) -> BTreeSet<NodeId> {
+        let is_done = |id: &NodeId| {
+            self.peers.get(id).is_some_and(|peer| {
+                peer.is_compared || peer.is_new || peer.connected && peer.failures >= MAX_FAILURES
+            })
+        };
+        self.replica_sets.iter().filter(|set| !set.iter().any(is_done)).flatten().copied().collect()
+    }
+
     /// Whether the comparisons with all connected peers keep failing.
     fn is_failing(&self) -> bool {
         self.connected().map(|peer| peer.failures).min() >= Some(MAX_FAILURES)
@@ -206,6 +228,11 @@ impl Worker<Background> for TableSync {
             if peers.chosen_for != Some((layout.epoch, is_sparse)) {
                 peers.chosen_for = Some((layout.epoch, is_sparse));
                 peers.partners = partners(&layout, node.id, is_sparse);
+                let read_layout = layout.read_layout();
+                peers.replica_sets = read_layout.other_replicas(node.id, &read_layout.partitions_of(node.id));
+                if !background.sync.needs_comparison() {
+                    peers.add_new_partners(now);
+                }
             }
             let nodes: Vec<(NodeId, bool)> =
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
@@ -220,6 +247,7 @@ impl Worker<Background> for TableSync {
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             background.sync.set_comparing(peers.peers.values().any(|peer| peer.is_awaited));
+            background.sync.set_uncompared_replicas(peers.uncompared_replicas(), now);
             if lag::is_isolated(node) || peers.is_failing() {
                 background.sync.set_compared(false, now);
             } else if peers.has_compared() {
@@ -402,6 +430,35 @@ mod tests {
         assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
         peers.record_result(node(1), secs(12), Ok(round(0)), INTERVAL);
         assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "requested during a round");
+    }
+
+    #[test]
+    fn each_replica_set_needs_a_comparison_with_a_peer_that_is_still_connected() {
+        let replica_sets = [vec![node(1), node(3)], vec![node(2), node(3)], vec![]].into();
+        let mut peers = Peers { replica_sets, ..Peers::default() };
+        let links = |is_up: bool| [(node(1), is_up), (node(2), true), (node(3), false)];
+        peers.refresh_peers(secs(1), 1, &links(true), false);
+        peers.record_result(node(1), secs(2), Ok(round(0)), INTERVAL);
+        for _ in 0..MAX_FAILURES {
+            assert_eq!(peers.uncompared_replicas(), [node(2), node(3)].into());
+            peers.record_result(node(2), secs(3), Err(()), INTERVAL);
+        }
+        assert!(peers.uncompared_replicas().is_empty(), "a faulty peer");
+        for is_up in [false, true] {
+            peers.refresh_peers(secs(4), 1, &links(is_up), false);
+            assert_eq!(peers.uncompared_replicas(), [node(1), node(3)].into());
+        }
+    }
+
+    #[test]
+    fn a_new_partner_needs_a_comparison_only_after_an_outage() {
+        let mut peers =
+            Peers { partners: vec![node(1)], replica_sets: [vec![node(1)]].into(), ..Peers::default() };
+        peers.add_new_partners(secs(1));
+        for (is_up, is_uncompared) in [(true, false), (false, true), (true, true)] {
+            peers.refresh_peers(secs(1), 1, &[(node(1), is_up)], false);
+            assert_eq!(peers.uncompared_replicas().contains(&node(1)), is_uncompared);
+        }
     }
 
     #[test]

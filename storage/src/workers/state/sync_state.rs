@@ -1,6 +1,7 @@
 //! State shared by the workers that synchronize rows: which partitions are being worked on, and which syncs were requested.
 
 use super::comparisons::Comparisons;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto_rpc::message::evidence::MAX_LAG;
@@ -24,6 +25,8 @@ pub struct SyncState {
     pub(crate) has_missed_writes: AtomicBool,
     /// The rows have been compared with a peer's since the node started, or was last isolated.
     is_compared: AtomicBool,
+    /// The other replicas of each partition that was compared with none of them since they connected.
+    uncompared_replicas: parking_lot::Mutex<BTreeSet<NodeId>>,
     pub(crate) comparisons: parking_lot::Mutex<Comparisons>,
     /// When blocks were last queued that may have been written long before.
     old_blocks_at: parking_lot::Mutex<Option<Duration>>,
@@ -72,6 +75,18 @@ impl SyncState {
             self.record_old_blocks(now);
         }
         self.is_compared.store(is_compared, Ordering::SeqCst);
+    }
+
+    pub(crate) fn uncompared_replicas(&self) -> BTreeSet<NodeId> {
+        self.uncompared_replicas.lock().clone()
+    }
+
+    pub(crate) fn set_uncompared_replicas(&self, replicas: BTreeSet<NodeId>, now: Duration) {
+        let mut uncompared = self.uncompared_replicas.lock();
+        if !uncompared.is_subset(&replicas) {
+            self.record_old_blocks(now);
+        }
+        *uncompared = replicas;
     }
 
     /// Records that the blocks queued so far may be of any age.

@@ -94,8 +94,7 @@ pub(super) async fn completeness(
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     let (shared, control) = (background.clone(), &background.node.control);
-    let is_current =
-        background.node.blocking(move |node| Ok(lag::is_current(&shared, lag::is_isolated(node))?)).await?;
+    let is_current = background.node.blocking(move |_| Ok(lag::assess(&shared)?.is_current)).await?;
     if control.cluster.layout().has_role(control.id) && !(is_current && control.not_serving().is_empty()) {
         found.pending("node that is catching up");
     }
