@@ -293,7 +293,8 @@ fn accept_disk(config: &StorageConfig, path: &Path, env: &Env) -> anyhow::Result
     if accepted.is_err() && !path.join(MARKER).exists() {
         daemon::initialize_disk(config, path, env)?;
         outln!(
-            "{display_path} is now a new disk. The node fills it while it runs, if other nodes have copies."
+            "{display_path} is now a new disk. The node fills it while it runs, if other nodes have copies. With one copy, the old \
+             disk's data now counts as lost: `hayloft verify` names the objects."
         );
         return Ok(());
     }

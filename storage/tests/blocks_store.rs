@@ -274,9 +274,8 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     assert!(failed.health.to_string().contains("read error"), "{}", failed.health);
 }
 
-/// A repeated put must not be deduplicated, because it may carry the last intact copy.
 #[tokio::test]
-async fn a_put_is_not_deduplicated_against_an_unreadable_copy() {
+async fn a_failed_read_is_remembered_until_it_is_taken() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     let hash = put(&store, &index, 1, 5000).await;
@@ -286,7 +285,7 @@ async fn a_put_is_not_deduplicated_against_an_unreadable_copy() {
     assert!(store.get(&hash, &location).await.is_err());
     disk.fail_reads(false);
     assert!(store.take_unreadable(&hash));
-    assert!(!store.take_unreadable(&hash), "the block is rewritten only once");
+    assert!(!store.take_unreadable(&hash));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use hayloft_proto_rpc::transport::body::Body;
 use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{DiskConfig, Health};
 use hayloft_storage::data_disks;
-use hayloft_storage::disk::MemoryDisk;
+use hayloft_storage::disk::{Disk as _, MemoryDisk};
 use hayloft_storage::disk_changes::{self, Request};
 use hayloft_storage::recovery::Catalog;
 use hayloft_storage::workers::repair::scrub;
@@ -242,6 +242,30 @@ async fn a_disk_with_many_bad_sectors_is_drained_only_if_another_has_space() {
     assert_eq!(unreadable(&single).await, lost);
     old.unplug();
     assert_eq!((lost.len(), unreadable(&single).await), (20, lost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_with_the_only_copies_is_not_recreated_while_it_is_moved_away() {
+    let (single, [old, _]) = filled().await;
+    let files: Vec<String> = old.files();
+    let move_all = |from: &dyn Fn(usize) -> String, to: &dyn Fn(usize) -> String| {
+        (0..files.len()).for_each(|at| old.rename(&from(at), &to(at)).unwrap());
+    };
+    let (home, away) = (|at: usize| files[at].clone(), |at| format!("tmp/{at}"));
+    move_all(&home, &away);
+    sleep(MINUTE).await;
+    assert_eq!(unreadable(&single).await.len() as u64, BLOCKS);
+    sleep(30 * MINUTE).await;
+    assert!(details(&single).await["old"].is_offline && !single.background().block_work.lost().is_empty());
+
+    move_all(&away, &home);
+    let (store, back_by) = (&single.node().blocks.store, tokio::time::Instant::now() + MINUTE / 4);
+    while store.readable_disks().is_empty() {
+        assert!(tokio::time::Instant::now() < back_by);
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!((single.background().block_work.lost().len(), unreadable(&single).await), (0, vec![]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ mod blocks_loss;
 mod blocks_rates;
 mod blocks_relayed;
 mod blocks_repair;
+mod blocks_replace;
 mod blocks_scan;
 mod blocks_store;
 mod blocks_support;

@@ -77,6 +77,7 @@ use marker::{DiskProbe, identify};
 use pack::Pending;
 use parking_lot::{Mutex, RwLock};
 use place::Candidate;
+use read_failures::{Cause, ReadFailures};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -116,10 +117,11 @@ struct Inner {
     /// See [`BlockStore::file_losses`].
     file_losses: AtomicU64,
     has_refused: AtomicBool,
-    read_failures: read_failures::ReadFailures,
+    read_failures: ReadFailures,
     small_objects: small_objects::Sizes,
     counted: AtomicBool,
     is_retaining: AtomicBool,
+    has_only_copies: AtomicBool,
     retained_changes: AtomicU64,
     metrics: OnceLock<BlockMetrics>,
 }
@@ -190,10 +192,11 @@ impl BlockStore {
             inventory: Mutex::default(),
             file_losses,
             has_refused: AtomicBool::new(false),
-            read_failures: read_failures::ReadFailures::default(),
+            read_failures: ReadFailures::default(),
             small_objects: small_objects::Sizes::default(),
             counted,
             is_retaining: AtomicBool::new(false),
+            has_only_copies: AtomicBool::new(false),
             retained_changes: AtomicU64::new(0),
             metrics,
         })))
@@ -276,9 +279,10 @@ impl BlockStore {
     pub async fn get(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let began = self.0.env.now();
         let read = self.read(hash, location).await;
-        match read {
-            Ok(_) => drop(self.0.read_failures.clear(hash)),
-            Err(BlockError::Io { .. }) => self.0.read_failures.record(*hash),
+        match &read {
+            Ok(_) => self.0.read_failures.clear(hash, location),
+            Err(BlockError::Io { .. }) => self.0.read_failures.record(hash, location, Cause::Io),
+            Err(error) if error.is_lost_copy() => self.0.read_failures.record(hash, location, Cause::Lost),
             Err(_) => {}
         }
         if let (Some(metrics), Ok(envelope)) = (self.0.metrics.get(), &read) {
@@ -347,16 +351,6 @@ impl BlockStore {
         .await
     }
 
-    /// Whether the last read of this block failed with an I/O error.
-    pub(crate) fn has_failed_read(&self, hash: &Hash) -> bool {
-        self.0.read_failures.contains(hash)
-    }
-
-    /// Whether the last read of this block failed with an I/O error. Clears that record, so the caller must write the block again.
-    pub fn take_unreadable(&self, hash: &Hash) -> bool {
-        self.0.read_failures.clear(hash)
-    }
-
     /// Whether a location's disk is online and readable. Does no I/O. A put may be deduplicated against an existing index entry only if
     /// this is true.
     pub fn is_readable(&self, location: &Location) -> bool {
@@ -366,6 +360,7 @@ impl BlockStore {
     /// Frees a block's space. Its index entry must have been removed durably, and no other entry may name the same place (see
     /// [`Location::same_address`]). The deletion is not synced, so a crash may leave the data as an orphan. A missing block is not an error.
     pub async fn delete(&self, hash: &Hash, location: &Location) -> Result<(), BlockError> {
+        self.0.read_failures.clear(hash, location);
         let volume = self.volume(location)?;
         if let Some(metrics) = self.0.metrics.get() {
             metrics.delete_counter.inc();
@@ -523,7 +518,7 @@ impl BlockStore {
                 })
                 .await?
             };
-        self.0.read_failures.clear(&hash);
+        self.0.read_failures.clear(&hash, &location);
         Ok(location)
     }
 

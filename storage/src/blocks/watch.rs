@@ -9,6 +9,7 @@ use super::disk_health::{Event, Health};
 use super::error::{BlockError, OpenError};
 use super::index::{BlockIndex, DiskId, Location};
 use super::marker;
+use super::read_failures::Cause;
 use super::upkeep::has_blocks;
 use super::volume::Volume;
 use super::{AbsentDisk, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
@@ -90,14 +91,29 @@ impl BlockStore {
         let is_bad =
             self.blocking_with_permit(reads, move || Ok(volume.has_bad_sector(&hash, &location))).await?;
         if is_bad {
-            self.0.read_failures.record_bad_sector(hash, location);
+            self.0.read_failures.record(&hash, &location, Cause::BadSector);
         }
         Ok(is_bad)
     }
 
     /// Whether [`BlockStore::has_bad_sector`] has held for this copy, and it was not read or written since. Does no I/O.
     pub(crate) fn has_known_bad_sector(&self, hash: &Hash, location: Location) -> bool {
-        self.0.read_failures.is_bad_sector(hash, location)
+        self.0.read_failures.cause(hash, &location) == Some(Cause::BadSector)
+    }
+
+    /// Whether the last read of this copy failed, or found it corrupt.
+    pub(crate) fn has_failed_read(&self, hash: &Hash, location: &Location) -> bool {
+        self.0.read_failures.cause(hash, location).is_some()
+    }
+
+    /// Whether the last read of any copy of this block failed with an I/O error.
+    pub(crate) fn has_io_error(&self, hash: &Hash) -> bool {
+        self.0.read_failures.has_io_error(hash)
+    }
+
+    /// Whether the last read of any copy of this block failed with an I/O error. Forgets those failures.
+    pub fn take_unreadable(&self, hash: &Hash) -> bool {
+        self.0.read_failures.clear_io_errors(hash)
     }
 
     /// Detects disks that were filled, freed, unmounted or deleted externally. Skips disks already under check. Waits at most `CHECK_TIMEOUT`.
@@ -188,8 +204,15 @@ impl BlockStore {
         absent.iter().filter_map(|absent| self.0.open_if_mounted(absent)).map(ReturnedDisk).collect()
     }
 
+    /// Sets whether no other node has this node's blocks. A directory that seems deleted may only have been moved, and recreating it gives up
+    /// its blocks, so only an operator may then do that.
+    pub(crate) fn set_has_only_copies(&self, has_only_copies: bool) {
+        self.0.has_only_copies.store(has_only_copies, Ordering::Relaxed);
+    }
+
     /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
-    /// system that is still mounted. Disks in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
+    /// system that is still mounted, if other nodes can refill them. Disks in `unindexed` stay offline. Returns whether anything changed. Blocks
+    /// its thread.
     pub fn reopen_missing_disks(
         &self,
         returned: Vec<ReturnedDisk>,
@@ -271,6 +294,7 @@ impl Inner {
                 tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one");
                 id
             }
+            Ok(None) if self.has_only_copies.load(Ordering::Relaxed) => return None,
             Ok(None) if !old.is_retiring() && same_file_system(old) => {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {

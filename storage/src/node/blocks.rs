@@ -107,6 +107,11 @@ impl Blocks {
             .map_or(Share::Nothing, |location| location.share())
     }
 
+    /// As [`Self::held`], without a copy that has a known bad sector. Such a copy stays in the index, but no peer may rely on it.
+    pub(crate) fn readable_share(&self, block: &Hash, location: Option<Location>) -> Share {
+        self.held(location.filter(|location| !self.store.has_known_bad_sector(block, *location)))
+    }
+
     /// Whether the index has an entry for a block, readable or not.
     pub async fn has_entry(&self, block: Hash) -> Result<bool, RpcError> {
         let read = move |rows: &Rows| Ok(rows.engine.get(Space::BlockIndex, block.as_bytes())?.is_some());

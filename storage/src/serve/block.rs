@@ -55,6 +55,17 @@ const MAX_QUERY_BLOCKS: usize = 4096;
 
 type PutLock<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 
+/// What a put finds in the block index.
+#[derive(Clone, Copy)]
+enum Existing {
+    /// No copy, or one on a disk that is offline.
+    Absent,
+    /// The bytes are here already, so only the reference is new.
+    Reusable,
+    /// A fragment, or a copy whose last read failed.
+    ToReplace(Location),
+}
+
 impl Service {
     pub(super) async fn put_block(&self, request: Request<PutBlock>) -> HandlerResult {
         let Request { epoch, message: mut put, body, peer, .. } = request;
@@ -154,27 +165,18 @@ impl Service {
         self.node.claim_space(Priority::NewData, total_bytes(rows)).await?;
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, existing) = self.lock_for_put(block).await?;
-        let replaces_fragment = existing.is_some_and(|existing| existing.fragment.is_some());
-        // Replay never overwrites an index entry, so replacing a fragment needs an engine sync instead of a redo record.
+        // Replay keeps an index entry whose disk is readable, so replacing a copy needs an engine sync instead of a redo record.
         let writes_redo = self.node.blocks.store.syncs()
-            && !replaces_fragment
+            && !matches!(existing, Existing::ToReplace(_))
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
         let (mut write, feed) =
             object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
-        let (mut put, mut replaced, mut record, mut spool_reservation) = (None, None, None, None);
+        let (mut put, mut record, mut spool_reservation) = (None, None, None);
         let job = match existing {
-            // Deduplicated: the bytes are here already, only the reference is new.
-            Some(location)
-                if (!replaces_fragment
-                    || self.node.control.planted.has(PlantedBug::FragmentCountsAsCopy))
-                    && self.node.blocks.store.is_readable(&location)
-                    && !self.node.blocks.store.take_unreadable(&block) =>
-            {
-                Job::block(write, Batch::new())
-            }
-            _ => {
+            Existing::Reusable => Job::block(write, Batch::new()),
+            Existing::Absent | Existing::ToReplace(_) => {
                 let partition =
                     self.node.control.cluster.layout().partition_of(&placement_hash_of_block(&block));
                 spool_reservation = self.node.claim_spool(partition, envelope.len() as u64)?;
@@ -184,7 +186,6 @@ impl Service {
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let location = self.write_block(purpose, block, &redo.write, envelope, encoded).await?;
                 put_guard.set_location(location);
-                replaced = existing.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
                 record = is_staged.then(|| Record { round: guard.round(), block, location });
                 let job = Job::block(redo.write, block_copies::entries_of_copy(&self.node, block, &location));
@@ -203,7 +204,7 @@ impl Service {
             if let Some(put_guard) = put {
                 put_guard.committed();
             }
-            if let Some(location) = replaced {
+            if let Existing::ToReplace(location) = existing {
                 block_copies::free(&self.node, &block, &location).await;
             }
         }
@@ -234,17 +235,30 @@ impl Service {
         written
     }
 
-    /// Takes a block's lock and reads its index entry. The lock is exclusive if the put will replace a fragment (invariant B8).
-    async fn lock_for_put(&self, block: Hash) -> Result<(PutLock<'_>, Option<Location>), RpcError> {
+    /// Takes a block's lock and reads its index entry. The lock is exclusive if the put will replace a copy (invariant B8).
+    async fn lock_for_put(&self, block: Hash) -> Result<(PutLock<'_>, Existing), RpcError> {
         let lock = self.node.blocks.locks.of(&block);
         let shared = lock.read().await;
-        let location = self.node.blocks.locate(block).await?;
-        if location.is_none_or(|location| location.fragment.is_none()) {
-            return Ok((Either::Left(shared), location));
+        let existing = self.existing_copy(block).await?;
+        if !matches!(existing, Existing::ToReplace(_)) {
+            return Ok((Either::Left(shared), existing));
         }
         drop(shared);
         let exclusive = lock.write().await;
-        Ok((Either::Right(exclusive), self.node.blocks.locate(block).await?))
+        Ok((Either::Right(exclusive), self.existing_copy(block).await?))
+    }
+
+    async fn existing_copy(&self, block: Hash) -> Result<Existing, RpcError> {
+        let Some(location) = self.node.blocks.locate(block).await? else { return Ok(Existing::Absent) };
+        let is_fragment =
+            location.fragment.is_some() && !self.node.control.planted.has(PlantedBug::FragmentCountsAsCopy);
+        Ok(if is_fragment || self.node.blocks.store.has_failed_read(&block, &location) {
+            Existing::ToReplace(location)
+        } else if self.node.blocks.store.is_readable(&location) {
+            Existing::Reusable
+        } else {
+            Existing::Absent
+        })
     }
 
     pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> HandlerResult {
@@ -263,11 +277,11 @@ impl Service {
         let layout = self.node.control.cluster.layout();
         let (mut response, mut to_fetch) = (ReferBlocksReply::default(), Vec::new());
         for BlockRefRow { block, class, .. } in references {
-            let mut held = self.node.blocks.held(self.node.blocks.locate(block).await?);
+            let mut held = self.node.blocks.readable_share(&block, self.node.blocks.locate(block).await?);
             if held == Share::Nothing {
                 let reinstated = block_copies::reinstate(&self.background, block).await;
                 reinstated.map_err(|error| RpcError::Overloaded { what: error.to_string() })?;
-                held = self.node.blocks.held(self.node.blocks.locate(block).await?);
+                held = self.node.blocks.readable_share(&block, self.node.blocks.locate(block).await?);
             }
             match held {
                 Share::Nothing => response.missing.push(block),
@@ -349,15 +363,12 @@ impl Service {
         if has_bad_sector { Err(RpcError::remote(RemoteCode::Corrupt, error.to_string())) } else { Ok(read?) }
     }
 
-    /// Reports this node's readable share of each block. A copy with a bad sector stays in the index, but no caller may wait for it.
+    /// Reports this node's readable share of each block.
     pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
-            let held = |block: &Hash| {
-                let is_readable = |at: &Location| !node.blocks.store.has_known_bad_sector(block, *at);
-                Ok(node.blocks.held(indexed_location(&*view, block)?.filter(is_readable)))
-            };
+            let held = |block: &Hash| Ok(node.blocks.readable_share(block, indexed_location(&*view, block)?));
             message.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
         reply(&HaveBlocksReply::of(&shares.await?))

@@ -7,7 +7,7 @@ mod sample_rows;
 mod traffic;
 mod workload;
 
-pub(crate) use {cluster::*, engine::*, machine::*, sample_rows::*};
+pub(crate) use {cluster::*, engine::*, machine::*, sample_rows::*, workload::put_block};
 
 use std::time::{Duration, Instant};
 

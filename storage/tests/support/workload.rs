@@ -28,7 +28,7 @@ async fn put_rows<R: Row>(client: &Arc<Cluster>, rows: &[R]) -> Result<(), Quoru
     quorum::write(client, place, write, Bytes::new(), evaluate).await.map(drop)
 }
 
-async fn put_block(
+pub(crate) async fn put_block(
     client: &Arc<Cluster>,
     version: VersionId,
     owner: &BlockOwner,

@@ -7,6 +7,7 @@ use crate::node::Node;
 use crate::recovery;
 use crate::rounds::BLOCK_SCAN;
 use crate::workers::Background;
+use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::disks::missing_disk;
 use crate::workers::support::disk_records::try_save_records;
 use std::sync::Arc;
@@ -57,6 +58,9 @@ fn reopen(node: &Node, returned: Vec<ReturnedDisk>) -> Result<bool, MetaError> {
             unindexed.insert(disk.id());
         }
     }
+    let has_one_copy =
+        node.control.cluster.layout().live().any(|layout| layout.parameters.replication_factor == 1);
+    node.blocks.store.set_has_only_copies(has_one_copy);
     Ok(node.blocks.store.reopen_missing_disks(returned, &EngineIndex(engine.clone()), &unindexed))
 }
 
@@ -78,6 +82,9 @@ pub(crate) async fn reopen_missing_disks(background: &Background) {
         }
         _ => return,
     }
+    // The disk may have the blocks that seemed lost.
+    background.block_work.retry(&background.block_work.lost());
+    background.workers.wake(BLOCK_RESYNC);
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
     if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::record_paths(&*engine, &stats)).await {

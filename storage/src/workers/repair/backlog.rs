@@ -48,7 +48,7 @@ pub fn to_fetch(
         if failure.lost {
             stuck.remove(&block);
         } else if failure.errors >= STUCK_AFTER
-            && (node.blocks.store.has_failed_read(&block)
+            && (node.blocks.store.has_io_error(&block)
                 || has_shares(&block) && missing_reason(node, &layout, view, &block)?.is_some())
         {
             stuck.insert(block);

@@ -120,27 +120,29 @@ pub async fn lost(
 }
 
 /// Whether an object needs each block. None does if each live reference has an acknowledged loss, or belongs to a version that was deleted or is
-/// not committed. Blocks that cannot be checked now are left out. So are those after the first batch with a needed block, so that a large loss does
-/// not hold up repairs.
+/// not committed. Blocks that cannot be checked now are left out. So are those after the first batch with a block that may be needed, so that a
+/// large loss does not hold up repairs.
 pub(super) async fn are_needed(node: &Arc<Node>, blocks: &[Hash]) -> BTreeMap<Hash, bool> {
     let mut needs = BTreeMap::new();
     for batch in blocks.chunks(MAX_CHECKED_BLOCKS) {
-        if let Err(error) = check_needs(node, batch.to_vec(), &mut needs).await {
-            tracing::debug!(%error, "cannot check whether objects need some missing blocks; will retry");
-            break;
-        }
-        if needs.values().any(|is_needed| *is_needed) {
-            break;
+        match check_needs(node, batch.to_vec()).await {
+            Ok(checked) => {
+                let are_all_unneeded =
+                    checked.values().filter(|is_needed| !**is_needed).count() == batch.len();
+                needs.extend(checked);
+                if !are_all_unneeded {
+                    break;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot check whether objects need some missing blocks; will retry");
+            }
         }
     }
     needs
 }
 
-async fn check_needs(
-    node: &Arc<Node>,
-    blocks: Vec<Hash>,
-    needs: &mut BTreeMap<Hash, bool>,
-) -> Result<(), WorkerError> {
+async fn check_needs(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<BTreeMap<Hash, bool>, WorkerError> {
     let tables = node.rows.plane()?.tables;
     let referrers = pull::read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
@@ -153,6 +155,10 @@ async fn check_needs(
         referrers.iter().flat_map(|(_, subjects)| subjects).flatten().collect();
     let subjects: Vec<Subject> = subjects.into_iter().cloned().collect();
     let (states, failed) = liveness_of_all(node, &subjects).await?;
+    if let Some(error) = failed {
+        tracing::debug!(%error, "cannot read all versions that refer to missing blocks");
+    }
+    let mut needs = BTreeMap::new();
     let states: BTreeMap<&Subject, Liveness> = subjects.iter().zip(states).collect();
     for (block, subjects) in &referrers {
         let has = |state| subjects.iter().flatten().any(|subject| states.get(subject) == Some(&state));
@@ -161,7 +167,7 @@ async fn check_needs(
             needs.insert(*block, is_needed);
         }
     }
-    failed.map_or(Ok(()), Err)
+    Ok(needs)
 }
 
 /// The versions with a live reference to a block, whose loss is not acknowledged. `None` if there are too many, or a reference is corrupt.

@@ -35,7 +35,7 @@ pub(super) fn text(status: &HostStatus) -> String {
             state(disk, detail),
         ]);
         let last_error = detail.last_error.as_ref().map(|error| format!("Last error: {error}."));
-        let lines = advice(disk, detail).into_iter().chain(last_error);
+        let lines = advice(disk, detail, status.disks.len() == 1).into_iter().chain(last_error);
         notes.extend(lines.map(|line| printable(&format!("{}: {line}", disk.path)).into_owned() + "\n"));
     }
     for path in retired(status) {
@@ -64,7 +64,7 @@ fn state(disk: &Disk, detail: &DiskDetail) -> String {
     format!("retiring: {} left{estimate}", human_size(detail.used_bytes))
 }
 
-fn advice(disk: &Disk, detail: &DiskDetail) -> Option<String> {
+fn advice(disk: &Disk, detail: &DiskDetail, is_only_disk: bool) -> Option<String> {
     let (path, trouble) = (shell_word(&disk.path), disk.trouble.as_deref()?);
     let cause = trouble.split_once(": ").map_or(trouble, |(_, cause)| cause).trim_end_matches('.');
     let period = if cause.ends_with('?') { "" } else { "." };
@@ -73,6 +73,9 @@ fn advice(disk: &Disk, detail: &DiskDetail) -> Option<String> {
             format!(
                 "{cause}{period} Run `hayloft disk add {path}`, or if it is gone for good, `hayloft disk retire {path} --lost`."
             )
+        }
+        _ if detail.is_offline && is_only_disk => {
+            format!("{cause}{period} If it is gone for good, run `hayloft disk replace {path} NEW --lost`.")
         }
         _ if detail.is_offline => {
             format!(

@@ -67,7 +67,7 @@ pub(super) async fn unreadable_copies(
 ) -> Result<(), WorkerError> {
     for (block, failure) in background.block_work.resync_errors(usize::MAX) {
         if !failure.lost
-            && background.node.blocks.store.has_failed_read(&block)
+            && background.node.blocks.store.has_io_error(&block)
             && let Some(error) = read_error(&background.node, block).await?
         {
             found.add_problem(UNREADABLE_COPY, format!("{block}: {error}"));
