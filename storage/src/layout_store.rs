@@ -3,6 +3,9 @@
 //! The register, the partition states derived from it, and the staged changes are durable before any reply that depends on them, and are reloaded at
 //! startup. A layout and its partition states are written atomically. All changes go through one lock, and nothing else writes these entries. Looking
 //! up a state takes no lock.
+//!
+//! Any change can be cancelled, as when a proposer has its quorum without this node. Its write then still finishes, before the next one
+//! begins. It does not take effect in memory, so a later write may undo it. Only a rollback stops the serving of partitions at once.
 
 use crate::meta::format::{LAYOUT_KEY as REGISTER_KEY, STAGED_KEY};
 mod forced;
@@ -24,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 pub(crate) const HOLDINGS_KEY: &[u8] = b"partitions";
 const INCARNATION_KEY: &[u8] = b"incarnation";
@@ -51,6 +54,8 @@ struct Persisted {
     rolled_back_round: Option<u64>,
 }
 
+type Guard = OwnedMutexGuard<Persisted>;
+
 /// Why a node's sync progress could not be recorded.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncedError {
@@ -65,7 +70,7 @@ pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
     own_id: NodeId,
-    persisted: Mutex<Persisted>,
+    persisted: Arc<Mutex<Persisted>>,
     /// A copy of the stored partition states, for lock-free lookups.
     holdings: ArcSwap<Holdings>,
     /// The epoch of the newest layout that this process has begun to store.
@@ -91,7 +96,13 @@ impl LayoutStore {
             own_id,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            persisted: Mutex::new(Persisted { register, holdings, staged, rounds, rolled_back_round: None }),
+            persisted: Arc::new(Mutex::new(Persisted {
+                register,
+                holdings,
+                staged,
+                rounds,
+                rolled_back_round: None,
+            })),
         })
     }
 
@@ -150,19 +161,18 @@ impl LayoutStore {
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
     /// incarnation to `incarnation`.
     pub async fn handle_rollback(&self, incarnation: u64) -> Result<(), MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let mut holdings = persisted.holdings.clone();
         holdings.handle_rollback(self.own_id, persisted.register.committed());
         let mut rounds = persisted.rounds.clone();
         let own = rounds.0.entry(self.own_id).or_default();
         *own = persisted.rolled_back_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
-        let mut batch = Batch::new();
+        let mut batch = self.layout_batch(&persisted, None, Some(&holdings));
         batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
-        batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
         batch.put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec());
         // Publish before the write is durable, so that untrusted data stops being served immediately.
         self.holdings.store(Arc::new(holdings.clone()));
-        self.write(batch).await?;
+        persisted = self.write(persisted, batch).await?;
         (persisted.holdings, persisted.rounds, persisted.rolled_back_round) = (holdings, rounds, None);
         Ok(())
     }
@@ -180,7 +190,7 @@ impl LayoutStore {
         peer_rounds: &BTreeMap<NodeId, u64>,
         advance: bool,
     ) -> Result<bool, MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let own = persisted.rounds.0.get(&self.own_id).copied().unwrap_or(0);
         persisted.rolled_back_round = persisted
             .rolled_back_round
@@ -196,7 +206,8 @@ impl LayoutStore {
             }
         }
         if rounds != persisted.rounds {
-            self.write(Batch::of_put(Space::Node, ROUNDS_KEY, codec::encode(&rounds))).await?;
+            persisted =
+                self.write(persisted, Batch::of_put(Space::Node, ROUNDS_KEY, codec::encode(&rounds))).await?;
             persisted.rounds = rounds;
         }
         Ok(true)
@@ -207,11 +218,12 @@ impl LayoutStore {
         &self,
         step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T,
     ) -> Result<T, MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let mut holdings = persisted.holdings.clone();
         let result = step(&mut holdings, persisted.register.committed());
         if holdings != persisted.holdings {
-            self.write(Batch::of_put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings))).await?;
+            let batch = self.layout_batch(&persisted, None, Some(&holdings));
+            persisted = self.write(persisted, batch).await?;
             self.holdings.store(Arc::new(holdings.clone()));
             persisted.holdings = holdings;
         }
@@ -230,11 +242,12 @@ impl LayoutStore {
 
     /// Applies `step` to the consensus register, and stores the register durably if it changed.
     async fn update_register<T>(&self, step: impl FnOnce(&mut LayoutRegister) -> T) -> Result<T, MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let mut register = persisted.register.clone();
         let result = step(&mut register);
         if register != persisted.register {
-            self.write(Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&register))).await?;
+            let batch = self.layout_batch(&persisted, Some(&register), None);
+            persisted = self.write(persisted, batch).await?;
             persisted.register = register;
         }
         Ok(result)
@@ -260,7 +273,7 @@ impl LayoutStore {
         layout: &ActiveLayout,
         update: impl FnOnce(&mut Holdings, &LayoutRegister),
     ) -> Result<Result<(), LearnError>, MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let (mut register, mut holdings) = (persisted.register.clone(), persisted.holdings.clone());
         match register.learn(layout) {
             Ok(true) => update(&mut holdings, &persisted.register),
@@ -268,11 +281,9 @@ impl LayoutStore {
             Ok(false) => return Ok(Ok(())),
             Err(error) => return Ok(Err(error)),
         }
-        let mut batch = Batch::new();
-        batch.put(Space::Node, REGISTER_KEY, codec::encode(&register));
-        batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
         self.storing_epoch.fetch_max(layout.epoch, Ordering::SeqCst);
-        self.write(batch).await?;
+        let batch = self.layout_batch(&persisted, Some(&register), Some(&holdings));
+        persisted = self.write(persisted, batch).await?;
         let lost = holdings.partitions_in(PartitionState::Lost).len();
         if lost > persisted.holdings.partitions_in(PartitionState::Lost).len() {
             tracing::error!(
@@ -289,20 +300,46 @@ impl LayoutStore {
 
     /// Merges staged changes, durably, and returns all of them.
     pub async fn stage(&self, changes: &StagedChanges) -> Result<StagedChanges, MetaError> {
-        let mut persisted = self.persisted.lock().await;
+        let mut persisted = self.lock().await;
         let mut staged = persisted.staged.clone();
         staged.merge(changes);
         if staged != persisted.staged {
-            self.write(Batch::of_put(Space::Node, STAGED_KEY, codec::encode(&staged))).await?;
+            persisted =
+                self.write(persisted, Batch::of_put(Space::Node, STAGED_KEY, codec::encode(&staged))).await?;
             persisted.staged = staged;
         }
         Ok(persisted.staged.clone())
     }
 
-    async fn write(&self, batch: Batch) -> Result<(), MetaError> {
+    /// Stores the given parts. After a cancelled write of a newer layout, it also restores the other part, because partition states are
+    /// valid only with their own layout.
+    fn layout_batch(
+        &self,
+        persisted: &Persisted,
+        register: Option<&LayoutRegister>,
+        holdings: Option<&Holdings>,
+    ) -> Batch {
+        let was_cancelled = self.has_newer_epoch(persisted.register.committed().epoch);
+        let mut batch = Batch::new();
+        if let Some(register) = register.or(was_cancelled.then_some(&persisted.register)) {
+            batch.put(Space::Node, REGISTER_KEY, codec::encode(register));
+        }
+        if let Some(holdings) = holdings.or(was_cancelled.then_some(&persisted.holdings)) {
+            batch.put(Space::Node, HOLDINGS_KEY, codec::encode(holdings));
+        }
+        batch
+    }
+
+    async fn lock(&self) -> Guard {
+        self.persisted.clone().lock_owned().await
+    }
+
+    /// The writing thread holds the lock, so that the write of a cancelled caller cannot overwrite a later one.
+    async fn write(&self, persisted: Guard, batch: Batch) -> Result<Guard, MetaError> {
         let engine = self.engine.clone();
         // Always synced, regardless of `metadata_fsync`: a lost promise could split the cluster.
-        self.env.run_blocking(move || engine.commit(batch, true)).await.map_err(|_| MetaError::Closed)?
+        let write = move || engine.commit(batch, true).map(|()| persisted);
+        self.env.run_blocking(write).await.map_err(|_| MetaError::Closed)?
     }
 }
 
@@ -328,10 +365,15 @@ pub(crate) fn stored_incarnation(view: &dyn View) -> Result<u64, MetaError> {
         .map_or(0, u64::from_le_bytes))
 }
 
-/// Returns a number that increases at every start, regardless of the clock. Its low bits are `nonce`, so that two clones of a node get different
-/// numbers. It is durable before it is returned. Blocks its thread.
+/// An incarnation above `known`. Its low bits are `nonce`, so that two clones of a node get different numbers from the same one.
+pub(crate) fn incarnation_after(known: u64, nonce: u16) -> u64 {
+    (known | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce))
+}
+
+/// Returns a number that increases at every start, regardless of the clock, and whose low bits are `nonce`. It is durable before it is
+/// returned. Blocks its thread.
 pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaError> {
-    let next = (stored_incarnation(engine)? | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
+    let next = incarnation_after(stored_incarnation(engine)?, nonce);
     engine.commit(Batch::of_put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec()), true)?;
     Ok(next)
 }

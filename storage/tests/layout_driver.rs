@@ -3,6 +3,8 @@
 use crate::support::{TestCluster, deleted, owner, read_request, reference, retry, rows_of, version};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, PartitionState, Phase};
+use hayloft_storage::workers::Settings;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,4 +106,20 @@ async fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fe
     nodes.until_stable(2).await;
     retry("leftovers are gone", async || nodes.node(2).control.layout_store.leftovers().is_empty()).await;
     assert_eq!(nodes.missing(3), 0, "the block was fetched before its partition was dropped");
+}
+
+/// Clones can find at the same time that they are behind. With equal incarnations, both would serve, and no peer could tell them apart.
+#[tokio::test]
+async fn copies_that_roll_back_from_the_same_incarnation_take_different_ones() {
+    const SHARED: u64 = 1 << 30;
+    let mut taken = BTreeSet::new();
+    for _ in 0..3 {
+        let nodes = TestCluster::boot(1, Settings::default(), Duration::from_millis(200)).await;
+        let membership = &nodes.node(0).control.membership;
+        membership.renew(SHARED);
+        membership.record_rollback();
+        retry("the node takes a new incarnation", async || membership.newer_incarnation().is_none()).await;
+        taken.insert(membership.incarnation().unwrap());
+    }
+    assert!(taken.len() > 1 && taken.iter().all(|incarnation| *incarnation > SHARED), "{taken:?}");
 }

@@ -184,7 +184,8 @@ impl LayoutStore {
         }
         // The owner has accepted this node's state. Returning nodes may know a later one, which must not count as a rollback.
         let incarnation = stored_incarnation(&*self.engine)?.saturating_add(SKIPPED_INCARNATIONS);
-        self.write(Batch::of_put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec())).await?;
+        let batch = Batch::of_put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec());
+        self.write(self.lock().await, batch).await?;
         self.force(&[], Some(epoch), planted).await
     }
 

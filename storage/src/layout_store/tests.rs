@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::meta::memory::MemoryDisk;
+use futures::FutureExt as _;
+use hayloft_common::env::{BlockingJob, RealTasks, TaskFuture, TaskHandle, Tasks};
 use hayloft_common::layout::{Layout, Parameters, Phase, Role, ZoneRedundancy, compute};
 use hayloft_common::planted::PlantedBugs;
 use hayloft_proto_rpc::cluster::LayoutStore as _;
@@ -176,4 +178,57 @@ async fn a_rollback_is_detected_by_its_gc_round_only_once() {
     );
     store.handle_rollback(2).await.unwrap();
     assert!(open(&engine).merge_rounds(&[(OWN_ID, 90)].into(), false).await.unwrap());
+}
+
+/// Runs blocking work at once, except the first job, which it keeps.
+#[derive(Default)]
+struct LateThread(std::sync::OnceLock<parking_lot::Mutex<Option<BlockingJob>>>);
+
+impl Tasks for LateThread {
+    fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle {
+        RealTasks.spawn(name, task)
+    }
+
+    fn run_blocking(&self, job: BlockingJob) {
+        if let Err(job) = self.0.set(Some(job).into()) {
+            job.into_inner().unwrap()();
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Prepare,
+    Accept,
+    Learn,
+    Rollback,
+}
+
+#[tokio::test]
+async fn a_cancelled_write_that_lands_late_does_not_damage_a_later_one() {
+    use Change::{Accept, Learn, Prepare, Rollback};
+    for cancelled in [Prepare, Accept, Learn] {
+        for later in [Prepare, Accept, Learn, Rollback] {
+            let (engine, thread) = (engine(), Arc::new(LateThread::default()));
+            let (_, first) = store_with_layout(&engine).await;
+            let env = Env { tasks: thread.clone(), ..Env::real() };
+            let store = LayoutStore::open(env, engine.clone(), OWN_ID, empty()).unwrap();
+            let (next, ballot) = (layout_on(&first, OTHER), Ballot::ZERO.next(1).next(1));
+            let apply = async |change, ballot| match change {
+                Prepare => drop(store.prepare(next.epoch, ballot).await.unwrap()),
+                Accept => drop(store.accept(ballot, &next).await.unwrap()),
+                Learn => store.persist(&next).await.unwrap(),
+                Rollback => store.handle_rollback(1 << 20).await.unwrap(),
+            };
+            assert!(apply(cancelled, ballot).now_or_never().is_none());
+            let late_write = thread.0.get().unwrap().lock().take().unwrap();
+            tokio::join!(biased; apply(later, ballot.next(2)), async { late_write() });
+
+            let (restarted, case) = (open(&engine), (cancelled, later));
+            let (stored, used) = (restarted.register().await, store.register().await);
+            assert_eq!(stored.committed(), used.committed(), "{case:?}");
+            assert!(stored.promised() >= used.promised(), "{case:?}");
+            assert_eq!(restarted.holdings(), store.holdings(), "{case:?}");
+        }
+    }
 }

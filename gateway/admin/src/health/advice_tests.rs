@@ -59,6 +59,17 @@ fn a_former_node_is_needed_while_its_missing_disk_may_have_lost_blocks() {
 }
 
 #[test]
+fn a_node_that_serves_nothing_while_its_disk_is_missing_asks_for_that_disk() {
+    let mut facts = cluster(&[0, 1], 1);
+    lose_metadata(&mut facts, 1);
+    let asks = |facts: &Facts| assess(facts).advice.concat().contains("waiting for its missing disk");
+    assert!(!asks(&facts));
+    let disk = &mut report(&mut facts, 1).status.disks[0];
+    (disk.healthy, disk.health) = (false, "failed".into());
+    assert!(asks(&facts));
+}
+
+#[test]
 fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
     let mut facts = cluster(&[0], 1);
     facts

@@ -201,7 +201,7 @@ pub(super) fn is_unmounted(health: &str) -> bool {
     health.contains("mounted")
 }
 
-fn is_offline(disk: &DiskStatus) -> bool {
+pub(super) fn is_offline(disk: &DiskStatus) -> bool {
     is_unmounted(&disk.health) || ["failed", "hanging"].iter().any(|state| disk.health.starts_with(state))
 }
 

@@ -2,8 +2,8 @@
 
 use super::choices;
 use super::facts::{
-    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_permission_error, is_unmounted,
-    is_writable, stuck_blocks,
+    Facts, Split, is_blocked_only_by_staged_rows, is_catching_up, is_full, is_offline, is_permission_error,
+    is_unmounted, is_writable, stuck_blocks,
 };
 use super::kind::Kind;
 use super::next_steps::has_live_majority;
@@ -34,7 +34,8 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let reports = || facts.reports_by_node();
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
     all.extend(cloned.into_iter().map(|id| {
-        let advice = "Only one of them serves at a time. Stop the copy for good, then restart the original.";
+        let advice = "At most one of them serves. Stop one for good, then restart the other. Keep the original if you can, because the copy may \
+            lack writes. This warning ends a minute later.";
         Problem::new(Kind::NodeCloned, facts.subject(*id), advice)
     }));
     all.extend(reports().filter_map(|(id, report)| resync_problem(facts, id, report)));
@@ -271,6 +272,10 @@ fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Prob
              missing. If the nodes keep waiting for each other, `hayloft meta trust {}` shows what ending the wait would lose.",
             facts.cli_name(id)
         ),
+        (partitions, _) if report.status.disks.iter().any(is_offline) => format!(
+            "Partitions that it does not serve yet: {partitions}. It may be waiting for its missing disk, which may have its latest writes: \
+             mount that."
+        ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
     let is_catching_up = (is_catching_up(report) || facts.is_lagging(report)) && report.synced > 0;
@@ -343,7 +348,7 @@ fn unwritable_disk(path: &str, node: &Subject, health: &str) -> Problem {
         (
             Kind::DiskMissing,
             "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
-             and run `hayloft storage accept-disk PATH` on that machine.",
+             and run `hayloft storage accept-disk PATH` on that machine, which gives up any data that only it had.",
         )
     } else if is_permission_error(cause) {
         (Kind::DiskFailed, "Let the node's user read and write all files below PATH, and restart the node.")

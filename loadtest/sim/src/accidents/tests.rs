@@ -320,6 +320,25 @@ fn a_clone_destroys_nothing() {
     assert_eq!(violation(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents), None);
 }
 
+/// The copies learn of each other by gossip or by their collection rounds, in an order that depends on the links.
+#[test]
+fn a_clone_is_reported_whichever_link_is_slow() {
+    let links = [(0, 0), (0, 30), (2, 300), (0, 2000)];
+    for ((peer, delay_ms), is_clone_slow) in links.into_iter().flat_map(|link| [(link, false), (link, true)])
+    {
+        let is_reported = with_objects(None, |ctx| async move {
+            let (world, id) = (&ctx.world, ctx.world.node(1).unwrap().id);
+            let slow = if is_clone_slow { world.clone_host() } else { 1 };
+            world.network.set_extra_delay(peer, slow, Duration::from_millis(delay_ms));
+            world.crash(1, true, 0);
+            world.start(1);
+            world.run_clone(1, 2 * MINUTE).await.unwrap();
+            [0, 2].iter().any(|host| world.membership(*host).unwrap().cloned_peers() == [id])
+        });
+        assert!(is_reported, "{delay_ms} ms from node {peer}, to the clone: {is_clone_slow}");
+    }
+}
+
 #[test]
 fn a_forced_survivor_that_lacks_partitions_is_healthy_only_if_what_it_lists_can_be_read() {
     let four_nodes = |knobs: &mut Knobs| {

@@ -46,10 +46,14 @@ impl World {
         self.state.lock().storage[host].disks[disk] = image.disks[disk].copy();
     }
 
+    /// The host on which a clone runs. The number before it belongs to the test driver.
+    pub(crate) fn clone_host(&self) -> HostId {
+        self.hosts().end + 1
+    }
+
     /// Runs a copy of a node at another address for `time`, and then destroys the copy.
     pub(crate) async fn run_clone(&self, original: HostId, time: Duration) -> anyhow::Result<()> {
-        // Skip one host number, which belongs to the test driver.
-        let host = self.hosts().end + 1;
+        let host = self.clone_host();
         for other in self.hosts() {
             let (base, jitter) = self.knobs.latency[self.zone(original)][self.zone(other)];
             self.network.set_latency(host, other, base, jitter);

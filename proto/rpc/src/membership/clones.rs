@@ -18,21 +18,26 @@ struct Observation {
     last: Duration,
 }
 
+impl Observation {
+    fn is_running(&self, now: Duration) -> bool {
+        self.last >= self.first + MIN_OUTDATED_DURATION && now < self.last + FORGET_AFTER
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Clones(BTreeMap<NodeId, Observation>);
 
 impl Clones {
     pub(super) fn record_outdated(&mut self, peer: NodeId, incarnation: u64, now: Duration) {
-        let known = self.0.get(&peer).filter(|known| known.incarnation == incarnation);
+        // The copies take turns at being outdated, which must not end the report.
+        let known =
+            self.0.get(&peer).filter(|known| known.incarnation == incarnation || known.is_running(now));
         let first = known.map_or(now, |known| known.first);
         self.0.insert(peer, Observation { incarnation, first, last: now });
     }
 
     pub(super) fn running(&self, now: Duration) -> Vec<NodeId> {
-        let is_running = |seen: &Observation| {
-            seen.last >= seen.first + MIN_OUTDATED_DURATION && now < seen.last + FORGET_AFTER
-        };
-        self.0.iter().filter(|(_, seen)| is_running(seen)).map(|(peer, _)| *peer).collect()
+        self.0.iter().filter(|(_, seen)| seen.is_running(now)).map(|(peer, _)| *peer).collect()
     }
 }
 
@@ -48,6 +53,10 @@ mod tests {
         assert_eq!(clones.running(at(101)), [], "two rollbacks");
         clones.record_outdated(peer, 7, at(112));
         assert_eq!(clones.running(at(113)), [peer]);
+        clones.record_outdated(peer, 9, at(130));
+        assert_eq!(clones.running(at(131)), [peer], "the other copy is outdated now");
         assert_eq!(clones.running(at(200)), []);
+        clones.record_outdated(peer, 11, at(300));
+        assert_eq!(clones.running(at(301)), [], "a later rollback");
     }
 }

@@ -332,6 +332,11 @@ impl Membership {
         values.get(values.len() / 2).copied().unwrap_or(Duration::MAX)
     }
 
+    /// This node's own incarnation. `None` on a gateway.
+    pub fn incarnation(&self) -> Option<u64> {
+        self.local_state.as_ref().map(|local_state| local_state.lock().info.incarnation)
+    }
+
     /// The incarnation (start counter) that peers report for this node, if they know a newer state than its own. This node was then rolled back
     /// (restored from a copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before
     /// it serves data.
@@ -453,14 +458,17 @@ impl Membership {
 
     /// Stops this storage node from serving, because a peer has shown that its metadata was rolled back.
     pub fn record_rollback(&self) {
-        if let Some(incarnation) =
-            self.local_state.as_ref().map(|local_state| local_state.lock().info.incarnation)
-        {
+        if let Some(incarnation) = self.incarnation() {
             self.record_newer_incarnation(incarnation);
         }
     }
 
     fn record_newer_incarnation(&self, incarnation: u64) {
+        // The node may have renewed while the report was verified. The lock also keeps it from doing so until the report is recorded.
+        let local_state = self.local_state.as_ref().map(Mutex::lock);
+        if local_state.as_ref().is_some_and(|local_state| local_state.info.incarnation > incarnation) {
+            return;
+        }
         let higher = self.newer_incarnation.send_if_modified(|latest| {
             let higher = *latest < incarnation;
             *latest = incarnation.max(*latest);

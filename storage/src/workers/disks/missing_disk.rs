@@ -10,6 +10,7 @@
 
 use crate::blocks::{DiskId, ReturnedDisk};
 use crate::commit::CommitError;
+use crate::layout_store::incarnation_after;
 use crate::node::Node;
 use crate::workers::background::LAYOUT_SYNC;
 use crate::workers::disks::checkpoint;
@@ -25,12 +26,15 @@ const DISK_TIMEOUT: Duration = Duration::from_mins(5);
 /// The time between checks of whether other nodes could refill this one.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Marks all of this node's partitions as lost, so that they are copied again from other replicas. Also sets its incarnation, the number by which
-/// peers tell its runs apart.
-pub(crate) async fn mark_all_lost(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
+/// Marks all of this node's partitions as lost, so that they are copied again from other replicas. Also raises its incarnation, the number by
+/// which peers tell its runs apart.
+pub(crate) async fn mark_all_lost(node: &Arc<Node>) -> Result<(), WorkerError> {
+    let membership = &node.control.membership;
+    let known = membership.incarnation().max(membership.newer_incarnation()).unwrap_or(0);
+    let incarnation = incarnation_after(known, node.env.wall_micros() as u16);
     node.control.layout_store.handle_rollback(incarnation).await?;
     node.rows.begin_k2v_log().await?;
-    node.control.membership.renew(incarnation);
+    membership.renew(incarnation);
     stop_waiting(node).await
 }
 
@@ -111,7 +115,5 @@ async fn abandon(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
         reason,
         "this node may be missing writes that it acknowledged; resynchronizing its partitions from other nodes"
     );
-    let current_incarnation =
-        node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
-    mark_all_lost(node, current_incarnation.saturating_add(1)).await
+    mark_all_lost(node).await
 }

@@ -92,7 +92,7 @@ impl Worker<Background> for LayoutDriver {
             }
             background.recovery.record_rollback(incarnation);
             background.update_completeness(Tracker::record_rollback).await?;
-            missing_disk::mark_all_lost(node, incarnation.saturating_add(1)).await?;
+            missing_disk::mark_all_lost(node).await?;
         }
         publish_synced(node);
         let layout = node.control.cluster.layout();
@@ -118,15 +118,16 @@ impl LayoutDriver {
     /// How long this process stays out of service before it takes an incarnation above `newer`. A rollback is detected only once. If a newer
     /// incarnation appears again, another copy of this node is running, and the two must not keep displacing each other.
     fn yield_to_clone(&self, node: &Node, newer: u64) -> Option<Duration> {
-        let own = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
-        if newer <= own {
+        if Some(newer) <= node.control.membership.incarnation() {
             return None;
         }
         let (mut displaced, now) = (self.displaced.lock(), node.env.now());
         let Displaced { occurrences, until } = &mut *displaced;
         let end = *until.get_or_insert_with(|| {
             if *occurrences > 0 {
-                tracing::error!("another process is running with this node's key, so this one stops serving; stop one of them");
+                tracing::error!(
+                    "another process is running with this node's key, so this one stops serving; stop the copy for good, then restart the original"
+                );
             }
             now + CLONE_WAITS[(*occurrences).min(CLONE_WAITS.len() - 1)]
         });
