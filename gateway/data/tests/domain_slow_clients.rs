@@ -2,10 +2,12 @@
 
 use futures::StreamExt as _;
 use futures::future::join_all;
+use hayloft_common::env::Env;
 use hayloft_common::schema::ObjectData;
 use hayloft_gateway_data::limits::{DomainConfig, SLOW_CLIENT_WAIT};
 use hayloft_gateway_data::{Body, BodyChecks, DomainError, Gateway};
 use hayloft_gateway_testing::fixtures::stopping::Watch;
+use hayloft_gateway_testing::fixtures::threads::Threads;
 use hayloft_gateway_testing::fixtures::*;
 use hayloft_gateway_testing::replicas::Replicas;
 use std::sync::Arc;
@@ -101,8 +103,18 @@ async fn slow_k2v_bodies_leave_the_memory_for_uploads_free() {
 
 #[tokio::test(start_paused = true)]
 async fn parts_without_keep_alive_finish_in_order_and_a_retry_replaces_its_first_attempt() {
+    // Of the first hundred seeds, the last one here delays part 1 the most.
+    for seed in [0, 1, 2, 91] {
+        send_parts_over_a_thin_link(seed).await;
+    }
+}
+
+async fn send_parts_over_a_thin_link(seed: u32) {
     const MIB: usize = 1 << 20;
-    let (store, gateway) = start(false, MIB, 128);
+    let store = Arc::new(Replicas::new(3, 1));
+    let env = Env { tasks: Arc::new(Threads::new(seed)), ..Watch::new().env() };
+    let config = DomainConfig { block_size: MIB, block_ram_buffer_max: 128 * MIB, ..config() };
+    let gateway = Gateway::new(env, store.clone(), config);
     *store.uplink.speed.lock() = Some((Duration::from_millis(20), SECOND));
     let upload = begin_upload(&gateway, upload_of(&bucket(1), "k")).await;
     let began = Instant::now();
@@ -115,9 +127,10 @@ async fn parts_without_keep_alive_finish_in_order_and_a_retry_replaces_its_first
     };
     let (parts, retry) =
         tokio::join!(join_all((1..=5).map(|number| part(number, Duration::ZERO))), part(5, 10 * SECOND));
-    for (number, seconds) in (1..).zip(&parts[..4]) {
-        assert!(*seconds.as_ref().unwrap() <= 6 * number + 5, "{parts:?}");
-    }
-    assert!(matches!(parts[4], Err(DomainError::Overloaded { .. })), "{parts:?}");
-    assert!(retry.unwrap() <= 32);
+    assert!(matches!(parts[4], Err(DomainError::Overloaded { .. })), "seed {seed}: {parts:?}");
+    let ends: Vec<u64> = parts.into_iter().take(4).chain([retry]).map(Result::unwrap).collect();
+    assert!(ends.is_sorted_by(|earlier, later| earlier < later), "seed {seed}: {ends:?}");
+    // A part needs 6 s. Later ones use the link while it has no block ready, so the order of the threads decides how much longer it takes.
+    assert!((1..).zip(&ends).all(|(number, end)| *end <= 6 * (number + 1)), "seed {seed}: {ends:?}");
+    assert!(ends[4] <= 33, "seed {seed}: the first attempt sent more than three blocks: {ends:?}");
 }
