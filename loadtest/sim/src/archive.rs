@@ -7,8 +7,10 @@
 use super::admin::gateway_on_cluster_time;
 use super::clients::{Failure, SimContext};
 use super::content::{ContentSpec, body, read};
+use super::journal::Intent;
 use super::options::Redundancy;
 use hayloft_common::env::Env;
+use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::setting::AccessList;
 use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, Retention, RetentionMode, StorageClass};
@@ -99,16 +101,20 @@ impl BucketClient {
             let put = PutObject { bucket, key: name, metadata, checks: BodyChecks::default(), class };
             gateway.objects.put(put, body).await
         });
-        Ok(Version { key: key.to_owned(), content, put: done.await? })
+        let journal = &self.ctx.other_journal;
+        let ticket = journal.begin(key, Intent::Create(ChangeKind::Put, content.len));
+        Ok(Version { key: key.to_owned(), content, put: journal.record(ticket, done).await? })
     }
 
     pub(super) async fn delete(&self, key: &str, version: Option<VersionName>) -> Result<(), Failure> {
         let operation = if version.is_some() { "delete version" } else { "delete" };
         let deletion = Deletion { key: key.into(), version, condition: None, bypass: true };
-        self.call((operation, key), |_, gateway, bucket| async move {
-            gateway.objects.remove(&bucket, deletion).await.map(drop)
-        })
-        .await
+        let deleted = self.call((operation, key), |_, gateway, bucket| async move {
+            gateway.objects.remove(&bucket, deletion).await
+        });
+        let journal = &self.ctx.other_journal;
+        let ticket = journal.begin(key, version.map_or(Intent::Delete, Intent::RemoveVersion));
+        journal.record(ticket, deleted).await.map(drop)
     }
 
     pub(super) async fn set(&self, setting: u16, document: Option<serde_json::Value>) -> Result<(), Failure> {

@@ -32,7 +32,10 @@ pub(super) const BUCKET: &str = "simulated";
 pub(super) struct SimContext {
     pub(super) world: World,
     pub(super) history: Arc<History>,
+    /// The writes to [`BUCKET`].
     pub(super) journal: Journal,
+    /// The writes to other buckets, which have no change feed.
+    pub(super) other_journal: Journal,
     pub(super) violations: Arc<Mutex<Vec<Violation>>>,
     /// Results by operation and kind.
     pub(super) counts: Arc<Mutex<BTreeMap<String, u64>>>,
@@ -42,8 +45,15 @@ pub(super) struct SimContext {
 
 impl SimContext {
     pub(super) fn new(world: World) -> Self {
-        let (history, journal) = (Arc::new(History::new()), Journal::new(world.clone()));
-        Self { world, history, journal, violations: Arc::default(), counts: Arc::default(), class: None }
+        Self {
+            history: Arc::new(History::new()),
+            journal: Journal::new(world.clone()),
+            other_journal: Journal::new(world.clone()),
+            world,
+            violations: Arc::default(),
+            counts: Arc::default(),
+            class: None,
+        }
     }
 
     pub(super) fn with_class(&self, class: StorageClass) -> Self {

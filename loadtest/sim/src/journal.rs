@@ -102,13 +102,13 @@ impl Response for () {
     fn fill_in(&self, _: &mut Write) {}
 }
 
-/// Whether the request was never sent, or S3 answers the error with a 4xx status.
+/// Whether the request was never sent, or S3 answers the error with 507 or a 4xx status.
 fn is_refusal(failure: &Failure) -> bool {
     use DomainError as E;
-    matches!(
-        failure,
-        Failure::Down
-            | Failure::Domain(
+    failure.is_not_written()
+        || matches!(
+            failure,
+            Failure::Domain(
                 E::PreconditionFailed { .. }
                     | E::NoSuchKey { .. }
                     | E::NoSuchVersion { .. }
@@ -117,7 +117,7 @@ fn is_refusal(failure: &Failure) -> bool {
                     | E::Locked { .. }
                     | E::Conflict
             )
-    )
+        )
 }
 
 impl Ticket {

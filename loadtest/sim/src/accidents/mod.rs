@@ -170,6 +170,18 @@ fn restart_with_clock(world: &World, host: HostId, offset: i64) {
     }
 }
 
+/// Whether an entry of the catalog can stem from a write with an unknown outcome, which may show at any later time.
+fn may_be_unanswered(ctx: &SimContext, name: &str) -> bool {
+    [&ctx.journal, &ctx.other_journal].iter().any(|journal| {
+        journal.read(|writes| {
+            let mut of_key = writes.iter().filter(|write| name.starts_with(&format!("[{}] ", write.key)));
+            of_key.clone().all(|write| write.version.as_ref().is_none_or(|version| !name.contains(version)))
+                && of_key.any(|write| write.outcome == Outcome::Unknown)
+                && !name.contains("] null ")
+        })
+    })
+}
+
 struct Scenario<'a> {
     ctx: &'a SimContext,
     operator: Operator<'a>,
@@ -344,19 +356,9 @@ impl Scenario<'_> {
                 old_hash == new_hash || old != new && self.has_lost_rows()
             }
             (Some((old, _)), None) => self.has_lost_rows() || self.operator.has_purged(*old),
-            (None, _) => self.has_lost_rows() || self.may_be_unanswered(name),
+            (None, _) => self.has_lost_rows() || may_be_unanswered(self.ctx, name),
         };
         (!is_explained).then(|| format!("{name} was {before:?}, and is {after:?}"))
-    }
-
-    /// Whether a version can stem from a write with an unknown outcome, which may show at any later time.
-    fn may_be_unanswered(&self, name: &str) -> bool {
-        self.ctx.journal.read(|writes| {
-            let mut of_key = writes.iter().filter(|write| name.starts_with(&format!("[{}] ", write.key)));
-            of_key.clone().all(|write| write.version.as_ref().is_none_or(|version| !name.contains(version)))
-                && of_key.any(|write| write.outcome == Outcome::Unknown)
-                && !name.contains("] null ")
-        })
     }
 
     async fn check_health(&self, writer: &Writer) -> anyhow::Result<()> {

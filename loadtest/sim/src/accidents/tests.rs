@@ -1,18 +1,22 @@
 //! Fixed sequences of accidents. Many tests inject a bug that the checks must detect. A "forced" node is one that ran `force-new-cluster`.
 
 use super::survivor::{self, Plan, Step};
-use super::{Accident, run};
+use super::{Accident, may_be_unanswered, run};
 use crate::admin::AdminClient;
-use crate::clients::{BUCKET, SimContext};
+use crate::archive::BucketClient;
+use crate::clients::{BUCKET, Failure, SimContext};
 use crate::commands::Command;
 use crate::feed::Consumers;
 use crate::inspect;
+use crate::journal::Intent;
 use crate::knobs::{FeedKnobs, Knobs, Signatures};
 use crate::net::{HostId, Inbound};
 use crate::options::{Bug, Members, Redundancy};
 use crate::quiet::{BLOCK, GATEWAY, MINUTE, QuietCluster, put};
 use crate::world::World;
 use hayloft_common::layout::PartitionState;
+use hayloft_common::schema::setting::{Setting as _, Versioning};
+use hayloft_gateway::data::DomainError;
 use hayloft_proto::admin::{Endpoint, RepairType};
 use serde_json::json;
 use std::time::Duration;
@@ -203,6 +207,29 @@ fn confirms_the_future(bug: Option<Bug>) -> bool {
 fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() {
     assert!(!confirms_the_future(None));
     assert!(confirms_the_future(Some(Bug::TooFewClockSamples)));
+}
+
+#[test]
+fn only_a_write_with_an_unknown_outcome_explains_a_new_version_in_another_bucket() {
+    with_objects(None, |ctx| async move {
+        let mut client = BucketClient::create(&ctx, 0, "other".into()).await.unwrap();
+        client.set(Versioning::NUMBER, Some(json!({ "Status": "Enabled" }))).await.unwrap();
+        client.bucket = ctx.world.running_gateway(0).unwrap().gateway.control.resolve("other").await.unwrap();
+        let is_explained =
+            |key: &str, version: &str| may_be_unanswered(&ctx, &format!("[{key}] {version} in other"));
+        let acknowledged = client.put("put", None).await.unwrap().put.version.to_string();
+        assert!(!is_explained("put", "unnamed"));
+
+        ctx.world.crash(1, true, 0);
+        ctx.world.crash(2, true, 0);
+        assert!(client.put("put", None).await.is_err() && client.delete("deleted", None).await.is_err());
+        assert!(is_explained("put", "unnamed") && is_explained("deleted", "unnamed"));
+        assert!(!is_explained("put", &acknowledged));
+
+        let full = Failure::Domain(DomainError::NoSpace { detail: String::new() });
+        ctx.other_journal.end(ctx.other_journal.begin("full", Intent::Delete), Err::<&(), _>(&full));
+        assert!(!is_explained("full", "unnamed"));
+    });
 }
 
 /// Runs the given accidents on a cluster configured by `change`, and returns the violation that the checks report.

@@ -3,9 +3,11 @@
 use crate::archive::BucketClient;
 use crate::clients::{Failure, SimContext};
 use crate::content::{ContentSpec, body, read};
+use crate::journal::{Intent, Response};
 use crate::world::RunningGateway;
 use anyhow::{Context as _, ensure};
 use hayloft_common::k2v::{Context, Item};
+use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::setting::{ObjectLock, Setting as _, Versioning};
 use hayloft_common::schema::{Lock, ObjectMetadata};
 use hayloft_gateway::data::{
@@ -84,10 +86,39 @@ impl Client {
         subject: &S,
         work: impl Fn(RunningGateway, Arc<Bucket>, S) -> F,
     ) -> Result<T, Failure> {
+        self.retry(|gateway| {
+            self.ctx.call(gateway, |daemon| work(daemon, self.bucket.clone(), subject.clone()))
+        })
+        .await
+    }
+
+    /// As [`Self::call`], for a write of the object `key`. Each attempt enters the journal, because a failed one can leave a version.
+    async fn write_object<
+        S: Clone,
+        T: Response + Send + 'static,
+        F: Future<Output = Result<T, DomainError>> + Send + 'static,
+    >(
+        &self,
+        (key, intent): (&str, Intent),
+        subject: &S,
+        work: impl Fn(RunningGateway, Arc<Bucket>, S) -> F,
+    ) -> Result<T, Failure> {
+        let journal = &self.ctx.other_journal;
+        self.retry(|gateway| {
+            let result = self.ctx.call(gateway, |daemon| work(daemon, self.bucket.clone(), subject.clone()));
+            journal.record(journal.begin(key, intent), result)
+        })
+        .await
+    }
+
+    async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        send_through: impl Fn(usize) -> F,
+    ) -> Result<T, Failure> {
         let mut attempt = 1;
         loop {
             let gateway = self.ctx.history.generation() as usize % self.ctx.world.knobs.gateways.len();
-            match self.ctx.call(gateway, |daemon| work(daemon, self.bucket.clone(), subject.clone())).await {
+            match send_through(gateway).await {
                 Err(Failure::Domain(DomainError::Unavailable { .. } | DomainError::Overloaded { .. }))
                     if attempt < ATTEMPTS =>
                 {
@@ -106,16 +137,17 @@ impl Client {
         let generation = 3 * self.ctx.history.generation() + 1;
         let len = if kind == Kind::Small { 3 << 10 } else { LARGE };
         let content = ContentSpec::fresh(&format!("filler{generation}"), generation, len);
-        let (key, repeats) = (content.origin.0.clone(), self.repeats.load(Relaxed));
+        let (key, earlier_repeats) = (content.origin.0.clone(), self.repeats.load(Relaxed));
         let result = match kind {
             Kind::Large | Kind::Small => self.put(content).await,
             Kind::Part => self.put_part(&content).await,
             Kind::Item => self.put_item(content).await,
         };
-        self.ctx.world.log.event("t", format!("fill with {kind:?}: {result:?}"));
+        let repeats = self.repeats.load(Relaxed) - earlier_repeats;
+        self.ctx.world.log.event("t", format!("fill [{key}] with {kind:?}, {repeats} repeats: {result:?}"));
         match result {
             Err(Failure::Domain(DomainError::NoSpace { .. } | DomainError::SpoolFull { .. })) => {
-                if self.repeats.load(Relaxed) == repeats {
+                if repeats == 0 {
                     self.refused.push((kind, key));
                 } else if kind == Kind::Item {
                     self.doubtful_items.push(key);
@@ -130,7 +162,8 @@ impl Client {
 
     async fn put(&mut self, content: ContentSpec) -> Result<(), Failure> {
         let legal_hold = (self.protection == Protection::Locks).then_some(true);
-        let done = self.call(&content, |daemon, bucket, content| async move {
+        let write = (content.origin.0.as_str(), Intent::Create(ChangeKind::Put, content.len));
+        let done = self.write_object(write, &content, |daemon, bucket, content| async move {
             let (key, mut metadata) = (content.origin.0.clone(), content.metadata());
             metadata.set_lock(Lock { retention: None, legal_hold });
             let put = PutObject { bucket, key, metadata, checks: BodyChecks::default(), class: None };
@@ -218,7 +251,8 @@ impl Client {
                 Protection::Locks => Vec::new(),
             };
             for version in versions {
-                let deleted = self.call(key, |daemon, bucket, key| async move {
+                let intent = version.map_or(Intent::Delete, Intent::RemoveVersion);
+                let deleted = self.write_object((key, intent), key, |daemon, bucket, key| async move {
                     daemon
                         .gateway
                         .objects
