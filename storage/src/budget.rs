@@ -136,7 +136,11 @@ impl Budget {
             Priority::NewData | Priority::Maintenance => {
                 self.for_engine() + priority.floor(self.reserve().saturating_add(self.mirror()))
             }
-            Priority::Compaction => self.unflushed.load(Relaxed) + priority.floor(self.reserve()),
+            // A compaction can run out of space before it has freed any. Deletions must then still work, also below a hidden limit.
+            Priority::Compaction => {
+                self.unflushed.load(Relaxed)
+                    + priority.floor(self.reserve()).max(self.floor(Priority::Deletion) / 2 * 3)
+            }
             // If another program has taken the space of a flush, only deleting can bring it back. It may have taken all but the reserve file.
             Priority::Deletion => priority.floor(self.reserve).min(self.records.load(Relaxed) / 4),
         }
@@ -172,6 +176,14 @@ mod tests {
                 free -= budget.allowance(priority, free);
             }
             prop_assert!(free > 0);
+        }
+
+        #[test]
+        fn below_a_hidden_limit_each_priority_leaves_space_for_the_next(total in 0u64..1 << 44, records in 256u64 << 10..64 << 20) {
+            let budget = Budget::new(reserve_of(total));
+            budget.set_reserve_file(records, true);
+            let floors = [Priority::NewData, Priority::Maintenance, Priority::Compaction, Priority::Deletion].map(|priority| budget.floor(priority));
+            prop_assert!(floors.is_sorted_by(|earlier, later| earlier.saturating_sub(*later) >= records / 16), "{floors:?}");
         }
 
         #[test]

@@ -33,6 +33,8 @@ const UNIT: u64 = 256 << 10;
 const PLENTY: u64 = 32 * MIB;
 const MAX_GROWTH: u64 = 16 * MIB;
 const TRIAL_STEPS: u64 = 32;
+/// A trial halves a step that fails, down to this size. What it rounds off would be missing from the space for deletions.
+const MIN_TRIAL_STEP: u64 = UNIT / 4;
 /// Trials follow every check for this many after the last write or refusal. Then their intervals double, so that an idle disk can sleep.
 const EAGER_CHECKS: u64 = 32;
 const NO_LIMIT: u64 = u64::MAX;
@@ -237,11 +239,18 @@ impl Reserve {
         let path = format!("{}.trial", self.path);
         // A crash may have left one.
         let _ = self.disk.remove(&path);
-        let (file, step) = (self.disk.create(&path)?, (goal / TRIAL_STEPS).next_multiple_of(UNIT / 4).max(1));
-        let (mut got, mut result) = (0, Ok(()));
+        let file = self.disk.create(&path)?;
+        let (mut got, mut step, mut result) =
+            (0, goal.div_ceil(TRIAL_STEPS).next_multiple_of(MIN_TRIAL_STEP), Ok(()));
         while got < goal && result.is_ok() {
             let end = goal.min(got + step);
-            result = allocate(&*file, got..end).map(|()| got = end);
+            match allocate(&*file, got..end) {
+                Ok(()) => got = end,
+                Err(error) if is_out_of_space(&error) && step > MIN_TRIAL_STEP => {
+                    step = (step / 2).next_multiple_of(MIN_TRIAL_STEP);
+                }
+                Err(error) => result = Err(error),
+            }
         }
         drop(file);
         self.disk.remove(&path)?;
@@ -362,6 +371,21 @@ mod tests {
         first.watched.remove("data").unwrap();
         first.check();
         assert!(first.allowance(Priority::NewData) > 12 * MIB && first.disk.files() == [FILE]);
+    }
+
+    #[test]
+    fn deletions_work_after_a_compaction_has_taken_all_that_it_may() {
+        // The working space determines the size of a trial's first step.
+        for working in [0, 1, 3 * MIB, 64 * MIB] {
+            let (fixture, needs) = (at_quota(), Needs { working, ..Needs::default() });
+            let check = || fixture.reserve.maintain(needs, &fixture.budget, |trial| trial());
+            check();
+            let copies = vec![1; fixture.allowance(Priority::Compaction) as usize];
+            assert!(copies.len() as u64 >= MIB, "{working}");
+            fixture.watched.create("copies").unwrap().write_at(&copies, 0).unwrap();
+            check();
+            assert!(fixture.allowance(Priority::Deletion) >= UNIT / 2, "{working}");
+        }
     }
 
     #[test]
