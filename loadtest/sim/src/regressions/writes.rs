@@ -11,7 +11,7 @@ use hayloft_loadtest_core::check;
 use hayloft_proto::message::table::ReadRow;
 use hayloft_proto::quorum::cas::{self, CasCause};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The writer needs both running nodes, and the reader gets to the second one first.
 #[test]
@@ -37,6 +37,36 @@ fn a_nearer_reader_does_not_starve_a_writer() {
                 never = reader => never,
             };
         });
+    }
+}
+
+/// One node stores the first attempt and another refuses it, so only the slow one could tell whether it took effect.
+#[test]
+fn a_slow_replica_does_not_hold_up_a_write_whose_outcome_is_unknown() {
+    for (versions, len) in [(false, 100), (false, BLOCK / 2), (true, 100)] {
+        let change = |knobs: &mut Knobs| {
+            (knobs.victims, knobs.versions, knobs.monotonic) = (None, versions, false);
+            knobs.latency.as_flattened_mut().fill((Duration::from_millis(1), Duration::ZERO));
+        };
+        QuietCluster::with(change).gateways(&[Duration::ZERO, Duration::from_hours(1)]).run(
+            |ctx| async move {
+                put(&ctx, 0, "warm", len, None, Duration::ZERO).await.unwrap();
+                ctx.world.network.set_extra_delay(GATEWAY, 1, SECOND / 4);
+                ctx.world.network.set_extra_delay(GATEWAY, 2, 9 * SECOND);
+                let overwrite = async {
+                    sleep(SECOND / 8 + SECOND / 4 * u32::from(len > 100)).await;
+                    put(&ctx, 1, "key", 100, None, Duration::ZERO).await.unwrap();
+                };
+                let began = Instant::now();
+                tokio::join!(put(&ctx, 0, "key", len, None, Duration::ZERO), overwrite).0.unwrap();
+                // The lower bound shows that the write did wait for that replica.
+                let took = began.elapsed();
+                assert!(
+                    (2 * SECOND..8 * SECOND).contains(&took),
+                    "{took:?} for {len} bytes, versions: {versions}"
+                );
+            },
+        );
     }
 }
 

@@ -43,7 +43,7 @@ use hayloft_common::cas::{
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, Tracker};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, QuorumState, Tracker, write_quorum};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{ObjectRow, placement_hash_of};
 use hayloft_common::stamp::{HybridClock, Stamp};
@@ -55,6 +55,9 @@ use std::time::Duration;
 const CONTENTION_BACKOFF: BackOff =
     BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
 const MAX_REWRITES: usize = 3;
+/// How long a quorum of promises waits for another replica, which may know the outcome of an earlier attempt. It is well above the hedge
+/// delay, because giving up can leave the client with an unknown outcome.
+const LINEAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of the calls that follow an operation, for which nobody waits.
 const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -338,7 +341,9 @@ impl Operation {
             let mut attempt = self.driver.attempt();
             self.layout = attempt.layout().clone();
             let sets = replica_sets(&self.layout, &self.read.partition_key).map_err(|e| self.failed(e))?;
-            self.nodes = Tracker::new(&sets.sets, |_| 1).nodes().collect();
+            let mut promises =
+                Tracker::new(&sets.sets, |size| write_quorum(ConsistencyMode::Consistent, size));
+            self.nodes = promises.nodes().collect();
             self.prepared_at = self.cluster.env().now();
             self.prepared_ms = self.cluster.env().wall_millis();
             let ballot = self.proposer.with_token(cas::ballot(self.clock.above(self.proposer.above())));
@@ -347,10 +352,10 @@ impl Operation {
             let message = Arc::new(PrepareRow { row: self.read.clone(), ballot, wanted });
             attempt.call_all(self.nodes.iter().copied(), &message, &Bytes::new());
             let mut companion_rows: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
-            // Slow nodes get the full timeout only as long as every reply is a promise.
-            let (mut next, mut wait_for_all) = (Next::Wait, true);
+            // Slow nodes get the full timeout only as long as every reply is a promise, and a quorum needs them.
+            let (mut next, mut wait) = (Next::Wait, Wait::UntilDeadline);
             while next == Next::Wait {
-                let Some((node, result)) = attempt.next(Wait::until_deadline_if(wait_for_all)).await else {
+                let Some((node, result)) = attempt.next(wait).await else {
                     next = self.fail_silent_nodes();
                     break;
                 };
@@ -362,7 +367,14 @@ impl Operation {
                     Ok(row) => {
                         let row = row.flatten();
                         companion_rows.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
-                        wait_for_all &= matches!(reply.reply, Prepared::Promised { .. });
+                        if !matches!(reply.reply, Prepared::Promised { .. }) {
+                            wait = Wait::HedgeDelay;
+                        } else if wait == Wait::UntilDeadline {
+                            promises.ok(node);
+                            if promises.state() == QuorumState::Reached {
+                                wait = Wait::For(LINEAGE_TIMEOUT);
+                            }
+                        }
                         let answer =
                             Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
                         self.proposer.on_prepare(node, ballot, answer)
